@@ -9,6 +9,7 @@ use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
 use shimai_control::{Request, Response, Verb};
 use shimai_io::terminal::columns;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::text::printable;
 
 use super::arguments::{Arguments, Command, Events, Status};
@@ -49,6 +50,9 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     let mut is_down = false;
     let replies: Box<dyn Iterator<Item = Result<Response, ClientError>>> = match &arguments.command {
         Command::Events(Events { poll: true, .. }) => Box::new(poll_responses(socket, request, reply)),
+        Command::Status(Status { is_drbd_tool: true, .. }) => {
+            Box::new(std::iter::from_fn(|| reply.next_response().transpose()).map(|it| it.map(as_drbd_status)))
+        }
         _ => Box::new(std::iter::from_fn(|| reply.next_response().transpose())),
     };
     let responses = replies.take_while(|response| {
@@ -67,6 +71,14 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     };
     let outcome = printer.print(responses);
     if is_down { Ok(None) } else { outcome.map(Some) }
+}
+
+/// Gives an unknown resource the message and the exit code of DRBD's `status`, on which scripts rely.
+fn as_drbd_status(response: Response) -> Response {
+    match response.error() {
+        Some(error) if error.kind == ErrorKind::NotFound => Response::no_such_resource(),
+        _ => response,
+    }
 }
 
 /// True if the daemon reads the configuration file to execute `verb`.

@@ -431,6 +431,9 @@ pub struct Status {
     /// Also show node attributes, fail counts, members and every field of the volumes, like pcs status --full
     #[arg(long)]
     pub full: bool,
+    /// Whether the program runs under the name `drbdadm` or `drbdsetup`.
+    #[arg(skip)]
+    pub is_drbd_tool: bool,
 }
 
 /// Options of `events`.

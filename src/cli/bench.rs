@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use shimai_cluster::catalog::CatalogError;
 use shimai_control::private_request::Preview;
 use shimai_io::descriptor_limit;
 use shimai_io::random::random_u64;
+use shimai_model::Error;
 use shimai_nbd::client::ClientEvent;
 use shimai_nbd::terms::UNPROTECTED;
 
@@ -104,8 +104,8 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     {
         if !options.force {
             remark!("shimai: {}", translated(&refusal.message));
-            refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
-            return Ok(refusal.kind().exit_code());
+            refusal.advice.iter().for_each(|next| remark!("next: shimai {next}"));
+            return Ok(refusal.kind.exit_code());
         }
         // A daemon of release 0.5.0 lacks this name, and accepts writes under the plain one.
         let unprotected = ExportAddress { export: format!("{}{UNPROTECTED}", address.export), ..address.clone() };
@@ -149,7 +149,7 @@ fn address(common: &Common, volume: &str) -> anyhow::Result<ExportAddress> {
 }
 
 /// Asks the daemon whether a volume on its unix sockets has another writer. Its network listeners apply their own rules.
-fn write_refusal(common: &Common, address: &ExportAddress) -> anyhow::Result<Option<CatalogError>> {
+fn write_refusal(common: &Common, address: &ExportAddress) -> anyhow::Result<Option<Error>> {
     let ServerAddress::Unix(socket) = &address.server else { return Ok(None) };
     let is_own = |directory: &Path| directory.canonicalize().ok() == common.run_dir.canonicalize().ok();
     let resource = socket.file_name().and_then(|name| name.to_str()?.strip_suffix(".nbd"));

@@ -9,6 +9,8 @@ use shimai_config::{
     Config, ConfigError, Files, MemoryFiles, ResolveError, Resource, SupportedLimits, Unreadable, default_file,
 };
 use shimai_io::{files, interfaces};
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use shimai_wire::auth::Hash;
 
 use super::arguments::{Common, Target};
@@ -155,6 +157,11 @@ fn select_resources(config: &Config, node: &str, target: &Target) -> Result<Sele
     Ok(selected)
 }
 
+/// The error for a name that the configuration does not define.
+pub(super) fn unknown_resource(config: &Config, name: &str) -> Error {
+    Object::Resource.unknown(name, config.resources().iter().map(|it| &it.name))
+}
+
 fn exit_code_for(error: &ResolveError) -> u8 {
     match error {
         ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => EXIT_USAGE,
@@ -198,7 +205,7 @@ fn dump_files(common: &Common, only: Option<&str>, volumes: &[(String, String)])
         match only {
             Some(name) if config.lookup(name).is_some() => Ok(resource_section(&text, name)),
             Some(name) => {
-                remark!("there is no resource {name} in {}", config.main_file());
+                remark!("{}", unknown_resource(&config, name));
                 Err(EXIT_USAGE)
             }
             None => {

@@ -18,6 +18,7 @@ use super::{
     administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import, json,
     language, lint, map, metadata, monitoring, simulate, status_watch, target_forms, timeline,
 };
+use shimai_model::Error;
 
 /// Exit code: the command could not be executed.
 const EXIT_EXECUTION: u8 = 20;
@@ -85,6 +86,10 @@ pub(super) fn exit_code(outcome: anyhow::Result<u8>, is_json: bool) -> u8 {
         Ok(exit) => exit,
         Err(error) if is_broken_pipe(&error) => 0,
         Err(error) => {
+            if let Some(unknown) = error.downcast_ref::<Error>().filter(|it| it.kind == shimai_api::ErrorKind::NotFound)
+            {
+                return report(unknown, is_json);
+            }
             remark!("shimai: {}", format_error(&error));
             if is_json {
                 json::print_error(json::kind_of(&error), format_error(&error), EXIT_EXECUTION);
@@ -92,6 +97,16 @@ pub(super) fn exit_code(outcome: anyhow::Result<u8>, is_json: bool) -> u8 {
             EXIT_EXECUTION
         }
     }
+}
+
+/// Prints an error with its advice, and returns its exit code.
+pub(super) fn report(error: &Error, is_json: bool) -> u8 {
+    remark!("shimai: {error}");
+    error.advice.iter().for_each(|next| remark!("next: shimai {next}"));
+    if is_json {
+        json::print_error(error.kind, error, error.exit_code());
+    }
+    error.exit_code()
 }
 
 /// Prints an error and ends the process. Another thread calls it when the main thread cannot return.

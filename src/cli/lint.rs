@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use shimai_api::{ApiError, ErrorKind};
 use shimai_config::{Lint, lint_foreign};
 use shimai_io::files;
+use shimai_watch::storage_view::api_error;
 
 use super::arguments::{Common, Target};
 use super::client::{ClientError, run_manager_command};
@@ -84,8 +85,7 @@ fn lint(common: &Common, target: &Target, findings: &mut Findings) -> anyhow::Re
         }
     };
     if let Some(name) = target.resource.as_ref().filter(|name| config.lookup(name).is_none()) {
-        let error =
-            ApiError::new(ErrorKind::NotFound, format!("there is no resource {name} in {}", config.main_file()));
+        let error = api_error(super::configuration::unknown_resource(&config, name));
         remark!("{error}");
         findings.error = Some(error);
         return Ok(EXIT_USAGE);

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::overview::{Overview, VolumeLine};
 use shimai_io::clock;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use shimai_model::state::Role;
 use shimai_watch::Report;
 use shimai_watch::view::NodeView;
@@ -22,14 +24,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many polls in a row must agree. This member may not yet have applied a change that another one has committed.
 const CONFIRMATIONS: u32 = 2;
 
-const EXIT_UNKNOWN_NAME: u8 = 1;
 /// The same code as for `wait-sync`.
 const EXIT_TIMEOUT: u8 = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Healthy,
-    UnknownName,
+    UnknownName(Error),
     /// Holds the reason.
     Waiting(String),
 }
@@ -58,10 +59,7 @@ pub(super) fn wait(common: &Common, name: Option<&str>) -> u8 {
     let _ = line.clear();
     match verdict {
         Verdict::Healthy => 0,
-        Verdict::UnknownName => {
-            remark!("shimai: there is no volume or service {:?}\nnext: shimai status", name.unwrap_or_default());
-            EXIT_UNKNOWN_NAME
-        }
+        Verdict::UnknownName(error) => super::dispatch::report(&error, false),
         Verdict::Waiting(reason) => {
             remark!("shimai: the wait for health has timed out: {reason}\nnext: shimai status");
             EXIT_TIMEOUT
@@ -135,7 +133,11 @@ fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Op
     match is_running(report, cluster, name) {
         Some(true) => Verdict::Healthy,
         Some(false) => Verdict::Waiting(format!("{name}: it is not running")),
-        None => Verdict::UnknownName,
+        None => {
+            let services = cluster.services.iter().map(|it| &it.service);
+            let local = report.resources.iter().map(|it| &it.status.name);
+            Verdict::UnknownName(Object::Resource.unknown(name, catalog_volumes.iter().chain(services).chain(local)))
+        }
     }
 }
 

@@ -102,8 +102,8 @@ pub fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> 
     let mut replies = send_request(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
     while let Some(line) = replies.next_response()? {
-        match line.complaint() {
-            Some(error_message) => anyhow::bail!(error_message),
+        match line.error() {
+            Some(error) => return Err(error.into()),
             None => lines.push(line),
         }
     }

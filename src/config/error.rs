@@ -1,5 +1,6 @@
 //! Configuration errors and their positions. Each displays as one sentence that begins with the position.
 
+use shimai_model::lookup::Object;
 use std::fmt;
 use std::sync::Arc;
 
@@ -240,7 +241,7 @@ impl fmt::Display for Suggestion<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// No such resource.
-    #[error("resource {name:?} is not defined; the configuration defines {}", list(.defined))]
+    #[error("{}", Object::Resource.unknown(.name, .defined))]
     UnknownResource {
         /// The name asked for.
         name: String,

@@ -152,7 +152,7 @@ fn resolve_error_lists_the_hosts_or_the_defined_resources() {
     let error = load_valid(&format!("resource r {{ {TWO} }}")).resolve("r", "carol").expect_err("carol is not named");
     assert_eq!(error.to_string(), "resource \"r\" is not for node \"carol\"; it names alice, bob");
     let error = load_valid(&format!("resource r {{ {TWO} }}")).resolve("x", "alice").expect_err("x is not defined");
-    assert_eq!(error.to_string(), "resource \"x\" is not defined; the configuration defines r");
+    assert_eq!(error.to_string(), "there is no resource \"x\"");
 }
 
 #[test]

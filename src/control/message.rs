@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use shimai_model::Error;
+use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 use super::names::{self, Named};
-use super::refusal::{ConfigurationRefusal, StateRefusal};
+use super::refusal::{ConfigurationRefusal, EXIT_FAILURE, StateRefusal};
 use super::status::ResourceStatus;
 
 /// Defines the `Verb` enum and its names from one row per verb: the variant, then the name on the command line.
@@ -408,6 +411,24 @@ impl Response {
         }
     }
 
+    /// The error of a `Refused` or `Failed` response. A response has no kind, so only an unknown resource gets its own.
+    #[must_use]
+    pub fn error(&self) -> Option<Error> {
+        let message = self.complaint()?;
+        Some(match self {
+            Self::Failed { exit: 1, next: Some(next), .. } if *next == Object::Resource.list_command() => {
+                Error::of(ErrorKind::NotFound, message).next(next)
+            }
+            _ => Error::of(ErrorKind::Failed, message),
+        })
+    }
+
+    /// The failure of `drbdadm status` and `drbdsetup status` for a resource that this node does not have.
+    #[must_use]
+    pub fn no_such_resource() -> Self {
+        Self::Failed { code: None, exit: EXIT_FAILURE, sentence: "No such resource".into(), next: None }
+    }
+
     /// Prefixes the message of a `Refused` or `Failed` response with `name`. Other responses are unchanged.
     #[must_use]
     pub fn about(mut self, name: &str) -> Self {
@@ -441,5 +462,15 @@ mod tests {
         assert!(Response::refused(StateRefusal::TwoPrimaries, None).ends_answer());
         assert!(!Response::Text("Primary/Secondary".into()).ends_answer());
         assert!(!Response::Status(Vec::new()).ends_answer());
+    }
+
+    #[test]
+    fn only_an_unknown_resource_is_read_as_not_found() {
+        let failed = |exit, next| Response::Failed { code: None, exit, sentence: "no".into(), next };
+        let kind = |response: Response| response.error().map(|it| it.kind);
+        assert_eq!(kind(failed(1, Some("status".into()))), Some(ErrorKind::NotFound));
+        assert_eq!(kind(failed(20, Some("status".into()))), Some(ErrorKind::Failed));
+        assert_eq!(kind(failed(1, None)), Some(ErrorKind::Failed));
+        assert_eq!(kind(Response::done()), None);
     }
 }

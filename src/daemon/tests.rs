@@ -453,12 +453,10 @@ async fn one_volume_can_come_up_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_resource_is_distinguished_from_one_that_is_down() {
     let fixture = Fixture::new();
-    for verb in [Verb::Primary, Verb::Role, Verb::Down, Verb::Up, Verb::Why, Verb::Attach] {
-        let reply = fixture.run(verb, "nosuch").await;
-        assert!(reply.exit() == 1 && reply.message().contains("not defined"), "{verb}: {reply:?}");
+    for verb in [Verb::Primary, Verb::Role, Verb::Down, Verb::Up, Verb::Why, Verb::Attach, Verb::Status] {
+        let reply = fixture.run(verb, "dta").await;
+        assert_eq!((reply.exit(), reply.message()), (1, "there is no resource \"dta\"; did you mean data?"), "{verb}");
     }
-    let status = fixture.run(Verb::Status, "nosuch").await;
-    assert_eq!((status.exit(), status.code(), status.message()), (10, None, "No such resource"));
     for verb in [Verb::Primary, Verb::Status] {
         let reply = fixture.run(verb, "data").await;
         assert_eq!((reply.exit(), reply.code(), reply.next()), (10, Some(158), "up data"), "{verb}: {reply:?}");

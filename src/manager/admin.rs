@@ -11,38 +11,36 @@ use std::time::Duration;
 
 use serde_json::Value;
 use shimai_model::warning;
-use thiserror::Error;
 
 use super::commit::Subject;
 use super::configuration_changes::{AcceptedChange, RequestedChange, Requester};
-use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::fencing::watchdog::warn_of_unopened;
-use super::joining::{AdmissionError, Invitation};
+use super::joining::Invitation;
 use super::node_changes::refuse_node_changes;
 use super::panics::contain;
 use super::queries::Form;
 use super::status::{has_recent_contact, now};
-use super::{AdminFailure, AdminReply, Manager};
+use super::{AdminReply, Manager};
 use crate::Boxed;
 use shimai_cluster::catalog::Edit;
 use shimai_cluster::catalog::promises::{Consent, ReviewOptions, Verdict};
 use shimai_cluster::commands;
-use shimai_cluster::commands::catalogue::{self, ValidationError};
-use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, TypedFileError};
+use shimai_cluster::commands::catalogue;
+use shimai_cluster::commands::foreign::{self, TypedFileError};
 use shimai_cluster::commands::service_control;
-use shimai_cluster::commands::{
-    AdminOperation, ClusterCommand, CommandClass, CommandError, ConfigurationChange, ParsedCommand,
-};
+use shimai_cluster::commands::{AdminOperation, ClusterCommand, CommandClass, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::timeline::TimelineEvent;
-use shimai_cluster::state::{ClusterState, Entry, Refusal};
+use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// The maximum number of attempts to apply a command against concurrent changes.
 const ATTEMPTS_MAX: u32 = 10;
@@ -59,94 +57,6 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
 /// A callback for progress messages while a command waits.
 pub type Progress = Arc<dyn Fn(String) + Send + Sync>;
 
-/// The reason why an admin command failed.
-#[derive(Debug, Error)]
-pub enum AdminError {
-    /// The command is invalid.
-    #[error(transparent)]
-    Words(#[from] CommandError),
-    /// A resource failed validation against its agent.
-    #[error(transparent)]
-    Agent(#[from] ValidationError),
-    /// A configuration file is invalid.
-    #[error("{file}: {source}; nothing has changed")]
-    Import {
-        /// The file's name.
-        file: String,
-        /// The reason why the file was refused.
-        source: Box<commands::ImportError>,
-    },
-    /// The change could not be committed, or its outcome is unknown.
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    /// The cluster state refused the log entry.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// The operation is not allowed in the service's current state.
-    #[error(transparent)]
-    Service(#[from] service_control::OperationRefusal),
-    /// A join token cannot be created.
-    #[error(transparent)]
-    Admission(#[from] AdmissionError),
-    /// The configuration revision does not exist.
-    #[error("there is no revision {0}; `shimai config history` lists them")]
-    Revision(u64),
-    /// The command is not possible in the current state, for the given reason.
-    #[error("{0}")]
-    Unfit(String),
-    /// This partition has no quorum.
-    #[error("this partition has no quorum, so it cannot make changes")]
-    NoMajority,
-    /// Concurrent changes to the configuration defeated every attempt.
-    #[error("the configuration was changed concurrently {ATTEMPTS_MAX} times; try again")]
-    Busy,
-}
-
-impl From<TypedError> for AdminError {
-    fn from(error: TypedError) -> Self {
-        match error {
-            TypedError::Command(error) => Self::Words(error),
-            other => Self::Unfit(format!("{other}; nothing has changed")),
-        }
-    }
-}
-
-impl From<AdaptationError> for AdminError {
-    fn from(error: AdaptationError) -> Self {
-        Self::Unfit(error.to_string())
-    }
-}
-
-impl AdminError {
-    /// A command to suggest next, without the program's name. `typed` is the command that failed.
-    #[must_use]
-    pub fn next(&self, typed: &[String]) -> Option<String> {
-        match self {
-            Self::Words(
-                CommandError::Unknown { at, what: CommandError::UNKNOWN_COMMAND, .. }
-                | CommandError::Missing { at, what: CommandError::MISSING_COMMAND, .. },
-            ) => {
-                let known = typed.iter().take(*at).map(String::as_str);
-                Some(known.chain(["--help"]).collect::<Vec<_>>().join(" "))
-            }
-            Self::Words(CommandError::Missing { usage, .. } | CommandError::Surplus { usage, .. }) => {
-                let name =
-                    usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase) && !word.contains('|'));
-                Some(name.chain(["--help"]).collect::<Vec<_>>().join(" "))
-            }
-            Self::Propose(_) | Self::NoMajority => Some("quorum status".into()),
-            Self::Revision(_) => Some("config history".into()),
-            _ => None,
-        }
-    }
-
-    /// Whether this is a usage error, caused only by the operator's input.
-    #[must_use]
-    pub const fn is_usage(&self) -> bool {
-        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
-    }
-}
-
 impl Manager {
     /// Executes an admin command of an agent or of the daemon, and returns its output. Progress messages go to `progress`.
     ///
@@ -157,9 +67,9 @@ impl Manager {
         arguments: &[String],
         by: &str,
         progress: &Progress,
-    ) -> Result<String, AdminError> {
+    ) -> Result<String, Error> {
         let reply = self.execute_for(Requester::Program, &ClusterCommand::parse(arguments), by, progress).await;
-        reply.map(|reply| reply.text).map_err(|failure| failure.error)
+        reply.map(|reply| reply.text)
     }
 
     /// Executes the admin command of the operator `by`, and reports whether anything has changed, or the kind of the error.
@@ -168,7 +78,7 @@ impl Manager {
         command: &'a ClusterCommand,
         by: &'a str,
         progress: &'a Progress,
-    ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
+    ) -> Boxed<'a, Result<AdminReply, Error>> {
         self.execute_for(Requester::Operator, command, by, progress)
     }
 
@@ -178,7 +88,7 @@ impl Manager {
         command: &'a ClusterCommand,
         by: &'a str,
         progress: &'a Progress,
-    ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
+    ) -> Boxed<'a, Result<AdminReply, Error>> {
         crate::panics::request(async move {
             let options = ReviewOptions::of_command(command);
             for _ in 0..ATTEMPTS_MAX {
@@ -186,7 +96,7 @@ impl Manager {
                     return Ok(reply);
                 }
             }
-            Err(AdminError::Busy.into())
+            Err(concurrent_changes())
         })
     }
 
@@ -198,12 +108,13 @@ impl Manager {
         options: &ReviewOptions,
         by: &str,
         progress: &Progress,
-    ) -> Result<Option<AdminReply>, AdminFailure> {
+    ) -> Result<Option<AdminReply>, Error> {
         let state = self.consensus.latest();
         let written = effective::written(&state);
         let with_orphans = with_orphans_for(&state, command);
         let known = with_orphans.as_ref().unwrap_or(&written);
-        let (parsed, is_skipped) = foreign::interpret_typed(known, &Default::default(), command)?;
+        let (parsed, is_skipped) =
+            foreign::interpret_typed(known, &Default::default(), command).map_err(|error| command.explain(error))?;
         let is_rollback = matches!(parsed, ParsedCommand::Admin(AdminOperation::Rollback { .. }));
         let is_file = matches!(parsed, ParsedCommand::Admin(AdminOperation::Load { .. }));
         let mut change = match parsed {
@@ -283,7 +194,7 @@ impl Manager {
         before: &Configuration,
         mut change: ConfigurationChange,
         command: &ClusterCommand,
-    ) -> Result<ConfigurationChange, AdminError> {
+    ) -> Result<ConfigurationChange, Error> {
         let setup = self.drbd_setup(before, &change.configuration).await;
         foreign::adapt(before, &mut change, &setup, false)?;
         let catalogue = self.catalogue(before, &change.configuration).await;
@@ -302,7 +213,7 @@ impl Manager {
         options: &ReviewOptions,
         by: &str,
         progress: &Progress,
-    ) -> Result<AdminOutcome, AdminFailure> {
+    ) -> Result<AdminOutcome, Error> {
         let state = self.consensus.latest();
         let text_outcome = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, false)));
         let acted = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, true)));
@@ -311,13 +222,13 @@ impl Manager {
         }
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         if options.is_dry_run && command.class() == Some(CommandClass::Local) {
-            return Err(AdminFailure::new(ErrorKind::Invalid, "this command has no --dry-run"));
+            return Err(invalid("this command has no --dry-run"));
         }
         match admin_operation {
             AdminOperation::ChangeVoting(change) => self.change_voting(change, options).await.map(AdminOutcome::Done),
             AdminOperation::SetTimeouts(value) => self.set_timeouts(value, options).await.map(AdminOutcome::Done),
             AdminOperation::TestAlerts(_) => {
-                Err(AdminFailure::new(ErrorKind::Unsupported, "only the `shimai` command can test alerts"))
+                Err(Error::of(ErrorKind::Unsupported, "only the `shimai` command can test alerts"))
             }
             AdminOperation::Restart { service, node } if options.is_dry_run => {
                 Ok(AdminOutcome::Done(self.review_restart(&service, node.as_deref()).await?))
@@ -333,22 +244,21 @@ impl Manager {
             AdminOperation::Cleanup { services, node, .. } if options.is_dry_run => {
                 Ok(AdminOutcome::Done(self.review_cleanup(&services, node.as_deref()).await?))
             }
-            AdminOperation::Membership(_) => Err(AdminFailure::new(
-                ErrorKind::Invalid,
+            AdminOperation::Membership(_) => Err(invalid(
                 "members cannot be added or removed by a configuration; use `shimai cluster join` and `shimai \
                      cluster leave`",
             )),
             AdminOperation::Restart { service, node } => {
                 // Spawn it, so that a client's disconnect cannot leave the service stopped.
                 let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(progress));
-                acted(spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
+                acted(spawn(restart).await.unwrap_or_else(|_| Err(concurrent_changes()))?)
             }
             AdminOperation::Fence { node, stays_off } => acted(self.fence(node, stays_off, by, progress).await?),
             AdminOperation::Confirm { node } => acted(self.confirm(node, by).await?),
             AdminOperation::Prepare { disk, nodes, is_forced } => acted(
                 spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
                     .await
-                    .unwrap_or(Err(AdminError::Busy))?,
+                    .unwrap_or_else(|_| Err(concurrent_changes()))?,
             ),
             AdminOperation::MoveAway { service, is_lasting: is_permanent, is_for_promoted } => {
                 let change = service_control::ban_from_current_nodes(
@@ -385,12 +295,14 @@ impl Manager {
                 text_outcome(serde_json::to_string(&events).expect("timeline events have only string keys"))
             }
             AdminOperation::Save { file, .. } | AdminOperation::Load { file, text: None, .. } => {
-                Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")).into())
+                Err(Error::new(format!("the daemon cannot read {file} itself; use the `shimai` command")))
             }
             AdminOperation::Load { file, text: Some(text), replaces, is_forced } => {
                 let mut change = foreign::import_typed(&written, &text, replaces).map_err(|error| match error {
-                    TypedFileError::Import(source) => AdminError::Import { file, source: Box::new(source) }.into(),
-                    other => AdminFailure::new(ErrorKind::Invalid, format!("{file}: {other}; nothing has changed")),
+                    TypedFileError::Import(source) => {
+                        Error::usage(format!("{file}: {source}; nothing has changed")).with_kind(source.kind())
+                    }
+                    other => invalid(format!("{file}: {other}; nothing has changed")),
                 })?;
                 let setup = self.drbd_setup(&written, &change.configuration).await;
                 foreign::adapt(&written, &mut change, &setup, is_forced)?;
@@ -400,7 +312,7 @@ impl Manager {
             }
             AdminOperation::Rollback { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);
-                let revision = revision.ok_or(AdminError::Revision(to))?;
+                let revision = revision.ok_or_else(|| no_revision(to))?;
                 let message = format!("revision {to} was restored");
                 let configuration = revision.configuration.clone();
                 Ok(AdminOutcome::Change(Box::new(ConfigurationChange {
@@ -422,15 +334,16 @@ impl Manager {
     ///
     /// # Errors
     /// This member cannot admit nodes, or there are too many unused tokens.
-    pub fn invite(&self, node: Option<String>) -> Result<String, AdminError> {
-        Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LIFETIME })?.to_string())
+    pub fn invite(&self, node: Option<String>) -> Result<String, Error> {
+        let token = self.consensus.invite(Invitation { node, lasts: TOKEN_LIFETIME });
+        token.map(|token| token.to_string()).map_err(|error| Error::new(error.to_string()))
     }
 
     /// Removes a member permanently. For a lost member, it first waits until the self-stop grace period has ended.
     ///
     /// # Errors
     /// There is no such member or no quorum, or the member runs services or may still run them, and `is_forced` is false.
-    pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, AdminError> {
+    pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, Error> {
         // The removal deletes the node's history, so the scheduler would start its services elsewhere at once.
         while self.may_be_stopping(node) {
             tokio::time::sleep(SELF_STOP_POLL_INTERVAL).await;
@@ -454,7 +367,7 @@ impl Manager {
     ///
     /// # Errors
     /// The removal would be refused.
-    pub async fn review_dismissal(&self, node: &str, is_forced: bool) -> Result<AdminReply, AdminError> {
+    pub async fn review_dismissal(&self, node: &str, is_forced: bool) -> Result<AdminReply, Error> {
         let mut verdict = self.commit_removal(node, is_forced, true).await?;
         self.check_can_commit().await?;
         // The caller has the other warnings from `check_departure`.
@@ -470,21 +383,15 @@ impl Manager {
     }
 
     /// Begins the removal of a member. The hints of the verdict name the services that may still run there.
-    async fn commit_removal(&self, node: &str, is_forced: bool, is_dry_run: bool) -> Result<Verdict, AdminError> {
+    async fn commit_removal(&self, node: &str, is_forced: bool, is_dry_run: bool) -> Result<Verdict, Error> {
         let members = self.consensus.members();
-        let Some(member) = members.get(node) else {
-            let known: Vec<&str> = members.keys().map(String::as_str).collect();
-            return Err(AdminError::Unfit(format!(
-                "there is no member {node:?}; the members are {}",
-                known.join(", ")
-            )));
-        };
+        let member = Object::Node.find(&members, node)?;
         // A real removal has waited for the end of the grace period.
         let running = if is_dry_run && self.may_be_stopping(node) { Vec::new() } else { self.running_on(node) };
         let is_unfenced = !running.is_empty() && self.awaits_fencing(node);
         if is_unfenced && !is_forced {
             let running = running.join(", ");
-            return Err(AdminError::Unfit(format!(
+            return Err(Error::new(format!(
                 "{node} is not fenced yet, and may still run {running}; if it is off, first run `shimai stonith confirm {node}`"
             )));
         }
@@ -494,7 +401,7 @@ impl Manager {
                 "{} is running on {node}; move it away first with `shimai node standby {node}`",
                 running.join(", ")
             );
-            return Err(AdminError::Unfit(why));
+            return Err(Error::new(why));
         }
         let mut options = ReviewOptions::with(if is_forced { Consent::Unconditional } else { Consent::Plain });
         options.is_dry_run = is_dry_run;
@@ -502,8 +409,7 @@ impl Manager {
             edit.remove_member(node);
             Ok(())
         };
-        let committed = self.commit_change(Subject::Cluster, Some(&options), &mut remove).await;
-        let mut verdict = committed.map_err(|error| AdminFailure::from(error).error)?;
+        let mut verdict = self.commit_change(Subject::Cluster, Some(&options), &mut remove).await?;
         if is_in_use || is_unfenced {
             let running = running.join(", ");
             verdict.hints.push(warning!(Accepted, "WARNING: other nodes may start these services while they still run on {node}, so check that they stop there: {running}"
@@ -530,6 +436,21 @@ impl Manager {
         };
         plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
     }
+}
+
+/// The error of a command whose every attempt another change of the configuration has defeated.
+pub(super) fn concurrent_changes() -> Error {
+    Error::of(ErrorKind::Busy, format!("the configuration was changed concurrently {ATTEMPTS_MAX} times; try again"))
+}
+
+pub(super) fn no_revision(number: u64) -> Error {
+    Error::of(ErrorKind::NotFound, format!("there is no revision {number}; `shimai config history` lists them"))
+        .next("config history")
+}
+
+/// An error in the input that has the exit code of a refusal.
+fn invalid(message: impl Into<String>) -> Error {
+    Error::new(message).with_kind(ErrorKind::Invalid)
 }
 
 /// For `resource cleanup`, the configuration with the deleted resources that still have failures.

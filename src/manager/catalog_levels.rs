@@ -11,8 +11,9 @@ use super::commit::RETRY_DELAY;
 use super::consensus::CallError;
 use super::member::message::ROLLOUT;
 use crate::Boxed;
-use shimai_cluster::catalog::{CatalogError, Edit, MINIMUM_LEVEL, SAFE_DEFAULTS_LEVEL, is_online};
+use shimai_cluster::catalog::{Edit, MINIMUM_LEVEL, SAFE_DEFAULTS_LEVEL, is_online};
 use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`](shimai_cluster::catalog::CATALOG_LEVEL) in
@@ -56,11 +57,7 @@ impl Manager {
 
     /// Asks every member for its level before the first transaction that needs the level `needed`. After that one, the handshake
     /// refuses older programs.
-    pub(super) async fn check_members_support_catalog(
-        &self,
-        state: &ClusterState,
-        needed: u32,
-    ) -> Result<(), CatalogError> {
+    pub(super) async fn check_members_support_catalog(&self, state: &ClusterState, needed: u32) -> Result<(), Error> {
         if needed <= state.required_level().max(MINIMUM_LEVEL) {
             return Ok(());
         }
@@ -74,10 +71,10 @@ impl Manager {
 
     /// Refuses to raise the level to [`MINIMUM_LEVEL`] while a node with a lower one is online, which a leader of release 0.5.0 allows.
     /// That leader would exclude the node while it runs services.
-    pub(super) fn check_no_older_member_is_online(&self, state: &ClusterState) -> Result<(), CatalogError> {
+    pub(super) fn check_no_older_member_is_online(&self, state: &ClusterState) -> Result<(), Error> {
         let is_older = |node: &str| self.consensus.catalog_level_of(node).is_some_and(|level| level < MINIMUM_LEVEL);
         match state.members.keys().find(|node| is_older(node) && is_online(state, node)) {
-            Some(node) => Err(CatalogError::of(
+            Some(node) => Err(Error::of(
                 ErrorKind::Unsupported,
                 format!("this change needs shimai 0.5.0 or later on {node}; upgrade there first"),
             )
@@ -97,7 +94,7 @@ impl Manager {
     }
 
     /// Waits briefly until the leader has admitted all nodes and all members are connected, so that the first volume can follow the last join at once.
-    pub(super) async fn wait_for_joined_nodes(&self) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn wait_for_joined_nodes(&self) -> Result<Arc<ClusterState>, Error> {
         let deadline = Instant::now() + LEVEL_TIMEOUT;
         loop {
             let state = self.wait_for_current_state().await?;
@@ -141,7 +138,7 @@ impl Manager {
 }
 
 /// Refuses a change that needs the level `needed`, unless each member has replied with at least that level.
-fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -> Result<(), CatalogError> {
+fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -> Result<(), Error> {
     let (mut outdated, mut silent) = (Vec::new(), Vec::new());
     for (member, reply) in replies {
         match reply {
@@ -160,7 +157,7 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
         _ => return Ok(()),
     };
     let kind = if outdated.is_empty() { ErrorKind::Unavailable } else { ErrorKind::Unsupported };
-    Err(CatalogError::of(kind, message).next("cluster status"))
+    Err(Error::of(kind, message).next("cluster status"))
 }
 
 #[cfg(test)]

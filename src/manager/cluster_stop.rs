@@ -1,9 +1,10 @@
 //! Runs `cluster stop --all` and `cluster start --all`, and waits for their effect.
 
-use super::{AdminFailure, AdminReply, Manager, Progress};
+use super::{AdminReply, Manager, Progress};
 use shimai_cluster::catalog;
 use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::commands::{ClusterCommand, WaitCondition};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 impl Manager {
@@ -13,12 +14,10 @@ impl Manager {
         command: &ClusterCommand,
         options: &ReviewOptions,
         progress: &Progress,
-    ) -> Result<AdminReply, AdminFailure> {
+    ) -> Result<AdminReply, Error> {
         let committed = self.commit(options, |edit| catalog::set_cluster_stopped(edit, is_stopped)).await;
-        let (is_changed, verdict) = committed.map_err(|error| {
-            let next = error.next.as_deref().unwrap_or("status");
-            AdminFailure::new(error.kind(), format!("{error} (next: shimai {next})"))
-        })?;
+        let (is_changed, verdict) =
+            committed.map_err(|error| if error.advice.is_some() { error } else { error.next("status") })?;
         if options.is_dry_run {
             return Ok(AdminReply::of_dry_run(verdict, is_changed));
         }
@@ -33,7 +32,7 @@ impl Manager {
             let message = format!(
                 "these resources have not stopped, because they are unmanaged or a stop has failed: {names}; see `shimai status`"
             );
-            return Err(AdminFailure::new(ErrorKind::Failed, message));
+            return Err(Error::of(ErrorKind::Failed, message));
         }
         let text = "all services have stopped; they start again after `shimai cluster start --all`, or when all nodes have restarted";
         Ok(AdminReply::new(text.into(), is_changed))

@@ -13,17 +13,18 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::admin::AdminError;
+use super::Manager;
+use super::admin::concurrent_changes;
 use super::consensus::ProposeError;
 use super::panics::contain;
 use super::status::now;
-use super::{AdminFailure, Manager};
 use crate::Boxed;
 use shimai_cluster::catalog::promises::{self, ReviewOptions, Verdict};
-use shimai_cluster::catalog::{CatalogError, Edit, MINIMUM_LEVEL, can_apply};
+use shimai_cluster::catalog::{Edit, MINIMUM_LEVEL, can_apply};
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::random::random_u64;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// No new attempt begins after this time. It covers a few elections.
@@ -35,12 +36,12 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long this member may take to apply an entry that the leader has applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a change waits for a [transient](CatalogError::is_transient) obstacle, which normally lasts less than a second.
+/// How long a change waits for a [transient](Error::is_transient) obstacle, which normally lasts less than a second.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-pub(super) type Change<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), CatalogError> + Send);
+pub(super) type Change<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), Error> + Send);
 
 /// What a change is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,55 +52,11 @@ pub(super) enum Subject {
     Cluster,
 }
 
-/// Why a change was not committed.
-#[derive(Debug)]
-pub(super) enum CommitError {
-    /// The change itself has failed, or the review has refused it.
-    Refused(CatalogError),
-    /// The entry could not be written, or its outcome is unknown.
-    Log(AdminError),
-}
-
-impl From<CatalogError> for CommitError {
-    fn from(error: CatalogError) -> Self {
-        Self::Refused(error)
-    }
-}
-
-impl From<CommitError> for AdminFailure {
-    fn from(error: CommitError) -> Self {
-        match error {
-            CommitError::Refused(error) => match &error.next {
-                Some(next) => Self::new(error.kind(), format!("{error} (next: shimai {next})")),
-                None => Self::new(error.kind(), error),
-            },
-            CommitError::Log(error) => error.into(),
-        }
-    }
-}
-
-impl From<CommitError> for CatalogError {
-    fn from(error: CommitError) -> Self {
-        match error {
-            CommitError::Refused(error) => error,
-            CommitError::Log(AdminError::Propose(unknown @ ProposeError::Unknown(_))) => {
-                Self::of(ErrorKind::OutcomeUnknown, unknown.to_string()).next("quorum status")
-            }
-            CommitError::Log(AdminError::Busy) => Self::of(
-                ErrorKind::Busy,
-                "other changes of pools and volumes kept conflicting with this one; try again",
-            ),
-            CommitError::Log(AdminError::Propose(_) | AdminError::NoMajority) => no_quorum(),
-            CommitError::Log(other) => Self::new(other.to_string()),
-        }
-    }
-}
-
 impl Manager {
     /// Commits a change that an operator or a controller asks for, unless the review refuses it or it is a dry run.
     ///
     /// It runs `change` on the latest state. After a conflict with another change, it runs `change` and the review again on the
-    /// newer state. It does that for a limited time after a [transient](CatalogError::is_transient) error too. Returns when this
+    /// newer state. It does that for a limited time after a [transient](Error::is_transient) error too. Returns when this
     /// member has applied the result.
     ///
     /// # Errors
@@ -108,8 +65,8 @@ impl Manager {
     pub async fn commit<T: Send>(
         &self,
         options: &ReviewOptions,
-        change: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
-    ) -> Result<(T, Verdict), CatalogError> {
+        change: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
+    ) -> Result<(T, Verdict), Error> {
         self.commit_with_value(Some(options), change).await
     }
 
@@ -120,25 +77,25 @@ impl Manager {
     /// `change` has failed, there is no quorum, or a member does not support the catalog. The message says so if the outcome is unknown.
     pub async fn update_catalog<T: Send>(
         &self,
-        change: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
-    ) -> Result<T, CatalogError> {
+        change: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
+    ) -> Result<T, Error> {
         self.commit_with_value(None, change).await.map(|(value, _)| value)
     }
 
     async fn commit_with_value<T: Send>(
         &self,
         options: Option<&ReviewOptions>,
-        mut change: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
-    ) -> Result<(T, Verdict), CatalogError> {
+        mut change: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
+    ) -> Result<(T, Verdict), Error> {
         let mut value = None;
         let mut run = |edit: &mut Edit<'_>| change(edit).map(|result| value = Some(result));
         let since = Instant::now();
         let verdict = loop {
             match self.commit_change(Subject::Catalog, options, &mut run).await {
                 Ok(verdict) => break verdict,
-                Err(error) if options.is_some_and(|it| it.gives_up_after(since.elapsed())) => return Err(error.into()),
+                Err(error) if options.is_some_and(|it| it.gives_up_after(since.elapsed())) => return Err(error),
                 // The turn is free meanwhile, because this member may have to record the end of the obstacle.
-                Err(error) => Self::wait_if_transient(error.into(), since).await?,
+                Err(error) => Self::wait_if_transient(error, since).await?,
             }
         };
         Ok((value.expect("the change has succeeded"), verdict))
@@ -147,8 +104,8 @@ impl Manager {
     /// Pauses before the next attempt of a change that was first tried at `since`.
     ///
     /// # Errors
-    /// Returns `error` if it is not [transient](CatalogError::is_transient), or has lasted too long.
-    pub async fn wait_if_transient(error: CatalogError, since: Instant) -> Result<(), CatalogError> {
+    /// Returns `error` if it is not [transient](Error::is_transient), or has lasted too long.
+    pub async fn wait_if_transient(error: Error, since: Instant) -> Result<(), Error> {
         if !error.is_transient || since.elapsed() >= TRANSIENT_TIMEOUT {
             return Err(error);
         }
@@ -162,7 +119,7 @@ impl Manager {
         subject: Subject,
         options: Option<&'a ReviewOptions>,
         change: Change<'a>,
-    ) -> Boxed<'a, Result<Verdict, CommitError>> {
+    ) -> Boxed<'a, Result<Verdict, Error>> {
         Box::pin(async move {
             let _turn = self.catalog_turn.lock().await;
             let deadline = Instant::now() + UPDATE_WINDOW;
@@ -171,7 +128,13 @@ impl Manager {
                     return Ok(verdict);
                 }
             }
-            Err(CommitError::Log(AdminError::Busy))
+            Err(match subject {
+                Subject::Catalog => Error::of(
+                    ErrorKind::Busy,
+                    "other changes of pools and volumes kept conflicting with this one; try again",
+                ),
+                Subject::Cluster => concurrent_changes(),
+            })
         })
     }
 
@@ -182,8 +145,8 @@ impl Manager {
         options: Option<&ReviewOptions>,
         change: Change<'_>,
         deadline: Instant,
-    ) -> Result<Option<Verdict>, CommitError> {
-        let random = || random_u64().map_err(|error| CatalogError::new(format!("cannot get random bytes: {error}")));
+    ) -> Result<Option<Verdict>, Error> {
+        let random = || random_u64().map_err(|error| Error::new(format!("cannot get random bytes: {error}")));
         let state = match subject {
             Subject::Catalog => self.wait_for_current_state().await?,
             // The proposal waits for an election by itself.
@@ -201,7 +164,7 @@ impl Manager {
             return Ok(None);
         }
         let mut edit = Edit::new(&state, now(), random()?);
-        contain(|| change(&mut edit)).map_err(|panic| CatalogError::of(ErrorKind::Failed, panic.to_string()))??;
+        contain(|| change(&mut edit)).map_err(|panic| Error::of(ErrorKind::Failed, panic.to_string()))??;
         let level = edit.level();
         let id = random()?;
         let entry = match options {
@@ -221,12 +184,12 @@ impl Manager {
         Ok(is_done.then_some(verdict))
     }
 
-    fn review(&self, state: &ClusterState, entry: &Entry, options: &ReviewOptions) -> Result<Verdict, CatalogError> {
+    fn review(&self, state: &ClusterState, entry: &Entry, options: &ReviewOptions) -> Result<Verdict, Error> {
         match contain(|| promises::review(state, entry, options, now())) {
             Ok(verdict) => verdict,
             // The review also plans the current configuration, which an operator must be able to leave. Attachments stay pinned.
             Err(_) if contain(|| self.plan()).is_err() => Ok(Verdict::default()),
-            Err(panic) => Err(CatalogError::of(ErrorKind::Failed, panic.to_string())),
+            Err(panic) => Err(Error::of(ErrorKind::Failed, panic.to_string())),
         }
     }
 
@@ -237,7 +200,7 @@ impl Manager {
         entry: &Entry,
         id: u64,
         deadline: Instant,
-    ) -> Result<bool, CommitError> {
+    ) -> Result<bool, Error> {
         let mut may_be_written = false;
         loop {
             let proposed = match subject {
@@ -248,10 +211,11 @@ impl Manager {
             let is_confirmed = subject == Subject::Cluster && proposed == Ok(Ok(()));
             match proposed {
                 Err(error @ ProposeError::Unknown(_)) if subject == Subject::Cluster => {
-                    return Err(CommitError::Log(error.into()));
+                    return Err(error.into());
                 }
                 Ok(_) | Err(ProposeError::Unknown(_)) => may_be_written = true,
-                Err(error) if !may_be_written => return Err(CommitError::Log(error.into())),
+                Err(_) if !may_be_written && subject == Subject::Catalog => return Err(no_quorum()),
+                Err(error) if !may_be_written => return Err(error.into()),
                 Err(_) => {}
             }
             let limit = if is_confirmed { super::proposals::CATCH_UP_TIMEOUT } else { CATCH_UP_TIMEOUT };
@@ -262,7 +226,7 @@ impl Manager {
                 return Ok(is_confirmed || state.catalog().has_applied(id));
             }
             if self.should_give_up(deadline) {
-                return Err(CommitError::Log(ProposeError::Unknown("this node has lost its leader".into()).into()));
+                return Err(ProposeError::Unknown("this node has lost its leader".into()).into());
             }
         }
     }
@@ -280,7 +244,7 @@ impl Manager {
         self.is_stopped.current() || Instant::now() >= deadline
     }
 
-    pub(super) async fn wait_for_current_state(&self) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn wait_for_current_state(&self) -> Result<Arc<ClusterState>, Error> {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
         loop {
             match self.current_state() {
@@ -295,7 +259,7 @@ impl Manager {
     ///
     /// # Errors
     /// There is no quorum.
-    pub fn writable_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
+    pub fn writable_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, Error>> {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
             let catalog = state.catalog();
@@ -309,7 +273,7 @@ impl Manager {
     ///
     /// # Errors
     /// There is no quorum.
-    pub fn caught_up_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
+    pub fn caught_up_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + UPDATE_WINDOW;
             loop {
@@ -325,7 +289,6 @@ impl Manager {
     }
 }
 
-fn no_quorum() -> CatalogError {
-    CatalogError::of(ErrorKind::NoQuorum, "this partition has no quorum, so it cannot make changes")
-        .next("quorum status")
+pub(super) fn no_quorum() -> Error {
+    Error::of(ErrorKind::NoQuorum, "this partition has no quorum, so it cannot make changes").next("quorum status")
 }

@@ -7,13 +7,13 @@ use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::commands::{self, ConfigurationChange};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::scheduler::effective;
-use shimai_cluster::state::{Entry, Refusal};
+use shimai_cluster::state::Entry;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
-use super::admin::AdminError;
+use super::Manager;
 use super::commit::Subject;
 use super::member::message::{self, ROLLOUT};
-use super::{AdminFailure, Manager};
 
 /// The topic of a [`ROLLOUT`] call with a list of volumes. The daemon replies with a warning for each user that would be ended or cut
 /// off if their Primaries moved.
@@ -54,7 +54,7 @@ impl Manager {
     pub(super) async fn commit_configuration(
         &self,
         request: RequestedChange<'_>,
-    ) -> Result<Option<AcceptedChange>, AdminFailure> {
+    ) -> Result<Option<AcceptedChange>, Error> {
         let RequestedChange { from, arguments, by, requester, options, .. } = request;
         let description = commands::mask_secret_arguments(arguments).join(" ");
         let mut planned = None;
@@ -78,11 +78,8 @@ impl Manager {
         }
         let Some((change, is_changed)) = planned else { return Ok(None) };
         if !options.is_dry_run {
-            if !is_changed {
-                match self.confirm_revision(from).await {
-                    Err(AdminError::Refused(Refusal::Revision { .. })) => return Ok(None),
-                    confirmed => confirmed?,
-                }
+            if !is_changed && !self.confirm_revision(from).await? {
+                return Ok(None);
             }
             for report in &change.reports {
                 self.commit_entry(Entry::Report(report.clone())).await?;
@@ -92,7 +89,7 @@ impl Manager {
     }
 
     /// Refuses to take the role from Primaries that have users which cannot follow. With consent, returns a warning for each.
-    async fn review_users(&self, volumes: &[String], consent: Consent) -> Result<Vec<String>, AdminFailure> {
+    async fn review_users(&self, volumes: &[String], consent: Consent) -> Result<Vec<String>, Error> {
         let request = format!("{LEFT_BEHIND_REQUEST} {}", serde_json::json!(volumes)).into_bytes();
         let reply = self.consensus.call(self.consensus.node(), ROLLOUT, request, USERS_TIMEOUT).await;
         // A volume must be able to leave a node that hangs.
@@ -100,7 +97,7 @@ impl Manager {
         if warnings.is_empty() || consent >= Consent::Forced {
             return Ok(warnings);
         }
-        Err(AdminFailure::new(ErrorKind::InUse, [USERS_REFUSAL.to_owned(), warnings.join("\n")].join("\n")))
+        Err(Error::of(ErrorKind::InUse, [USERS_REFUSAL.to_owned(), warnings.join("\n")].join("\n")))
     }
 
     /// Commits a change of the configuration that has no command, and so no option with which to agree to anything.
@@ -110,7 +107,7 @@ impl Manager {
         message: &str,
         by: &str,
         is_dry_run: bool,
-    ) -> Result<Verdict, AdminError> {
+    ) -> Result<Verdict, Error> {
         let mut options = ReviewOptions::with(Consent::Forced);
         options.is_dry_run = is_dry_run;
         let mut plan = |edit: &mut Edit<'_>| {
@@ -119,7 +116,6 @@ impl Manager {
             edit_with(&mut change.configuration);
             catalog::plan_configuration(edit, &mut change, options.consent, by, message)
         };
-        let committed = self.commit_change(Subject::Cluster, Some(&options), &mut plan).await;
-        committed.map_err(|error| AdminFailure::from(error).error)
+        self.commit_change(Subject::Cluster, Some(&options), &mut plan).await
     }
 }

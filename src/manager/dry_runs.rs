@@ -4,16 +4,16 @@
 
 use shimai_cluster::catalog::promises::{Verdict, effects_of_reports};
 use shimai_cluster::state::history::Report;
+use shimai_model::Error;
 
-use super::admin::AdminError;
 use super::panics::contain;
 use super::status::now;
 use super::{AdminReply, Manager};
 
 impl Manager {
     /// Fails without quorum. A dry run proposes nothing, so it would not notice that.
-    pub(super) async fn check_can_commit(&self) -> Result<(), AdminError> {
-        self.wait_for_current_state().await.map(drop).map_err(|_| AdminError::NoMajority)
+    pub(super) async fn check_can_commit(&self) -> Result<(), Error> {
+        self.wait_for_current_state().await.map(drop)
     }
 
     /// The reply to a dry run that has found the fencing of `node`, or its confirmation, acceptable.
@@ -26,7 +26,7 @@ impl Manager {
         &self,
         services: &[String],
         only_node: Option<&str>,
-    ) -> Result<AdminReply, AdminError> {
+    ) -> Result<AdminReply, Error> {
         self.check_can_commit().await?;
         let state = self.consensus.latest();
         let mut reports = Vec::new();

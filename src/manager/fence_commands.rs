@@ -14,11 +14,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::admin::{AdminError, Progress};
+use super::admin::Progress;
+use super::commit::no_quorum;
 use super::fencing::check::FencingFinding;
 use super::fencing::pill;
 use super::member::{MemberRequest, message};
-use super::{AdminFailure, Manager, status};
+use super::{Manager, status};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::machine::{Event, FenceRequest, Fencer};
 use shimai_cluster::fencing::report::FenceOutcome;
@@ -29,6 +30,7 @@ use shimai_cluster::state::timeline;
 use shimai_cluster::state::timeline::FencingStage;
 use shimai_io::clock;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The interval for polling the progress of fencing.
@@ -87,7 +89,7 @@ impl Manager {
         stays_off: bool,
         by: &str,
         progress: &Progress,
-    ) -> Result<String, AdminError> {
+    ) -> Result<String, Error> {
         self.check_fence(&node).await?;
         let state = self.consensus().latest();
         let known = effective::written(&state).nodes.into_iter().find(|known| known.name == node);
@@ -120,7 +122,7 @@ impl Manager {
                 (_, true, _) => return Ok(format!("{node} is fenced")),
                 (Some(end @ FenceOutcome::Confirmed(_)), ..) => return Ok(format!("{node} is {end}")),
                 (Some(end), ..) => {
-                    return Err(AdminError::Unfit(format!(
+                    return Err(Error::new(format!(
                         "{node} could not be fenced: {end}; `shimai stonith history` lists all attempts"
                     )));
                 }
@@ -130,23 +132,23 @@ impl Manager {
         }
     }
 
-    pub(super) async fn check_fence(&self, node: &str) -> Result<(), AdminError> {
+    pub(super) async fn check_fence(&self, node: &str) -> Result<(), Error> {
         self.require_quorum()?;
         if node == self.consensus().node() {
-            return Err(AdminError::Unfit(format!("this node is {node}; run the command on another node")));
+            return Err(Error::new(format!("this node is {node}; run the command on another node")));
         }
         if self.fencing.look(|fencing, _| fencing.devices().is_empty()).await {
             let why = "no fencing device is configured for it; create one with `shimai stonith create`";
             if self.is_alive(node) {
-                return Err(AdminError::Unfit(why.into()));
+                return Err(Error::new(why));
             }
             let manual_hint = format!("if you have verified that {node} is off, run `shimai stonith confirm {node}`");
-            return Err(AdminError::Unfit(format!("{why}; {manual_hint}")));
+            return Err(Error::new(format!("{why}; {manual_hint}")));
         }
         Ok(())
     }
 
-    pub(super) async fn check_confirmation(&self, node: &str) -> Result<Quorum, AdminError> {
+    pub(super) async fn check_confirmation(&self, node: &str) -> Result<Quorum, Error> {
         if self.is_alive(node) {
             let why = match self.check_fence(node).await {
                 Ok(()) => format!(
@@ -154,7 +156,7 @@ impl Manager {
                 ),
                 Err(_) => format!("{node} is alive: it sent a heartbeat just now. Power it off first"),
             };
-            return Err(AdminError::Unfit(why));
+            return Err(Error::new(why));
         }
         match self.require_quorum() {
             Err(_) if self.consensus().other_half().as_deref() == Some(node) => Ok(Quorum::AfterConfirmation),
@@ -163,7 +165,7 @@ impl Manager {
     }
 
     /// Records an operator's confirmation that a node is off.
-    pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, AdminError> {
+    pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, Error> {
         if self.check_confirmation(&node).await? == Quorum::AfterConfirmation {
             self.continue_alone().await?;
         }
@@ -182,15 +184,15 @@ impl Manager {
     }
 
     /// Makes this node the only voter, after an operator has confirmed that its peer is off.
-    async fn continue_alone(&self) -> Result<(), AdminError> {
+    async fn continue_alone(&self) -> Result<(), Error> {
         let (reply, outcome) = oneshot::channel();
         let _ = self.requests.send(MemberRequest::ConfirmPeerOff { reply });
         if let Ok(Ok(Err(why))) = tokio::time::timeout(ELECTION_TIMEOUT, outcome).await {
-            return Err(AdminError::Unfit(why.to_string()));
+            return Err(Error::new(why.to_string()));
         }
         let mut quorum = self.consensus().has_quorum();
         let leads = tokio::time::timeout(ELECTION_TIMEOUT, quorum.wait_for(|has_quorum| *has_quorum)).await.is_ok();
-        if leads { Ok(()) } else { Err(AdminError::NoMajority) }
+        if leads { Ok(()) } else { Err(no_quorum()) }
     }
 
     /// The fencing history, collected from every reachable member.
@@ -222,7 +224,7 @@ impl Manager {
     }
 
     /// Checks that fencing would work, and returns the findings. Any problem makes it an error.
-    pub(super) async fn check_fencing(&self) -> Result<Vec<FencingFinding>, AdminFailure> {
+    pub(super) async fn check_fencing(&self) -> Result<Vec<FencingFinding>, Error> {
         let mut findings = self.fencing.check(&self.nodes()).await;
         let written = effective::written(&self.consensus().latest());
         let mut problem = |message: String| {
@@ -239,7 +241,7 @@ impl Manager {
         let text = super::queries::lines(&findings);
         match findings.iter().all(|finding| finding.is_good) {
             true => Ok(findings),
-            false => Err(AdminFailure::new(ErrorKind::Failed, format!("the fencing check found problems\n{text}"))),
+            false => Err(Error::of(ErrorKind::Failed, format!("the fencing check found problems\n{text}"))),
         }
     }
 
@@ -282,14 +284,14 @@ impl Manager {
     }
 
     /// Fails without quorum, because the result could not be committed.
-    fn require_quorum(&self) -> Result<(), AdminError> {
-        if self.consensus().has_quorum().current() { Ok(()) } else { Err(AdminError::NoMajority) }
+    fn require_quorum(&self) -> Result<(), Error> {
+        if self.consensus().has_quorum().current() { Ok(()) } else { Err(no_quorum()) }
     }
 }
 
 /// Allocates poison-pill slots for nodes on a shared disk.
-pub(super) fn prepare_pill_disk(disk: &str, nodes: &[String], is_forced: bool) -> Result<String, AdminError> {
+pub(super) fn prepare_pill_disk(disk: &str, nodes: &[String], is_forced: bool) -> Result<String, Error> {
     let prepared = pill::prepare(Path::new(disk), nodes, is_forced);
-    let directory = prepared.map_err(|error| AdminError::Unfit(error.to_string()))?;
+    let directory = prepared.map_err(|error| Error::new(error.to_string()))?;
     Ok(format!("{disk} has slots for {}", directory.names.join(", ")))
 }

@@ -2,17 +2,15 @@
 //!
 //! Not here: what the review refuses (`cluster::catalog::promises`).
 
-use super::admin::AdminError;
-use super::commit::CommitError;
+use super::Manager;
 use super::panics::contain;
 use super::status::now;
-use super::{AdminFailure, Manager};
 use shimai_cluster::agents::result;
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::catalog::promises::{self, Consent, LocalChange, Verdict};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::code;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 impl Manager {
@@ -20,7 +18,7 @@ impl Manager {
     ///
     /// # Errors
     /// The command would break a promise, and is not forced.
-    pub fn review_local(&self, change: &LocalChange, consent: Consent) -> Result<Verdict, CatalogError> {
+    pub fn review_local(&self, change: &LocalChange, consent: Consent) -> Result<Verdict, Error> {
         let state = self.consensus.latest();
         let review = || promises::review_local(&state, self.consensus.node(), change, consent, now());
         // An operator needs these commands most when the scheduler cannot plan.
@@ -37,11 +35,11 @@ impl Manager {
         service: &str,
         operation: &str,
         consent: Consent,
-    ) -> Result<String, AdminFailure> {
+    ) -> Result<String, Error> {
         let call = effective::manual_call(all, service, operation, self.consensus.node());
-        let call = call.ok_or_else(|| AdminError::Unfit(format!("{service} is not a primitive resource")))?;
+        let call = call.ok_or_else(|| Error::new(format!("{service} is not a primitive resource")))?;
         let change = LocalChange::AgentAction { service: service.into(), action: operation.into() };
-        let verdict = self.review_local(&change, consent).map_err(CommitError::Refused)?;
+        let verdict = self.review_local(&change, consent)?;
         let result = self.host.run(&call).await;
         let code =
             result.code.map_or("no exit code".to_owned(), |code| format!("{code} ({})", result::describe_code(code)));
@@ -49,7 +47,7 @@ impl Manager {
             vec![format!("{operation} of {service} returned {code}\n{}", result.reason).trim_end().to_owned()];
         // Every exit code of a monitor is an answer to the operator's question.
         if operation != "monitor" && result.code != Some(code::OK) {
-            return Err(AdminFailure::new(ErrorKind::Failed, lines.join("\n")));
+            return Err(Error::of(ErrorKind::Failed, lines.join("\n")));
         }
         lines.extend(verdict.warnings);
         Ok(lines.join("\n"))

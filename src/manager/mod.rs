@@ -60,7 +60,7 @@ use std::time::Duration;
 use nix::unistd::{Pid, gettid};
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub use admin::{AdminError, Progress};
+pub use admin::Progress;
 use agents::AgentHost;
 pub use agents::device::Device;
 pub use catalog_levels::{CATALOG_LEVEL_REQUEST, SupportedLevel};
@@ -70,7 +70,7 @@ use fencing::service::FencingService;
 pub use identity::exports as export_tls;
 pub use member::message::ROLLOUT;
 use member::{ControllerThread, MemberContext, MemberRequest, MemberTask, RequestRefusal};
-pub use reply::{AdminFailure, AdminReply};
+pub use reply::AdminReply;
 use shimai_cluster::controller::volumes::{Order, ReplicaStatus};
 use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
 use shimai_cluster::grants::quorum::TiebreakerState;
@@ -79,6 +79,7 @@ use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
+use shimai_model::Error;
 use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::replica_event::ReplicaEvent;
 
@@ -271,7 +272,7 @@ impl Manager {
     ///
     /// # Errors
     /// There is no leader or no usable local disk, or the grant is refused, as while its holder is alive.
-    pub async fn force(&self, resource: &str) -> Result<(), AdminError> {
+    pub async fn force(&self, resource: &str) -> Result<(), Error> {
         self.request_force(resource).await?;
         let holder = |state: &ClusterState| state.grants.record(resource)?.holder.clone();
         let own = Grantee { node: self.consensus.node().to_owned(), incarnation: self.consensus.incarnation() };
@@ -289,10 +290,10 @@ impl Manager {
             }
             None => "the leader was lost in the meantime; try again".into(),
         };
-        Err(AdminError::Unfit(format!("{resource} was not granted to this node: {why}")))
+        Err(Error::new(format!("{resource} was not granted to this node: {why}")))
     }
 
-    async fn request_force(&self, resource: &str) -> Result<(), AdminError> {
+    async fn request_force(&self, resource: &str) -> Result<(), Error> {
         let mut attempts = 0;
         loop {
             let (reply, outcome) = oneshot::channel();
@@ -300,7 +301,7 @@ impl Manager {
             match outcome.await.unwrap_or(Err(RequestRefusal::Stopped)) {
                 // The disk was only just marked good, or an election may be in progress.
                 Err(_) if attempts < FORCE_ATTEMPTS => tokio::time::sleep(FORCE_RETRY_DELAY).await,
-                outcome => return outcome.map_err(|why| AdminError::Unfit(why.to_string())),
+                outcome => return outcome.map_err(|why| Error::new(why.to_string())),
             }
             attempts += 1;
         }

@@ -13,12 +13,12 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::Manager;
 use super::agents::{AgentHost, DescribeError};
 use super::consensus::{CallError, MemberCall};
 use super::fencing::agents::{AgentError, FenceAgents};
 use super::member::message;
 use super::status::has_recent_contact;
-use super::{AdminFailure, Manager};
 use shimai_cluster::agents::{AgentCall, Native};
 use shimai_cluster::commands::catalogue::{AgentCatalogue, Description, changed_agents};
 use shimai_cluster::configuration::Configuration;
@@ -26,6 +26,7 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_io::task::spawn;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The timeout for a node's reply, slightly longer than its own timeout for agent metadata.
@@ -128,10 +129,10 @@ impl Manager {
     }
 
     /// Returns the output of `resource describe`: the description of a resource agent.
-    pub(super) async fn describe(&self, agent: &str) -> Result<Description, AdminFailure> {
+    pub(super) async fn describe(&self, agent: &str) -> Result<Description, Error> {
         match self.description(agent).await {
-            None => Err(AdminFailure::new(ErrorKind::Unavailable, "no node is reachable")),
-            Some(Description::Unusable(why)) => Err(AdminFailure::new(ErrorKind::NotFound, why)),
+            None => Err(Error::of(ErrorKind::Unavailable, "no node is reachable")),
+            Some(Description::Unusable(why)) => Err(Error::of(ErrorKind::NotFound, why)),
             Some(found) => Ok(found),
         }
     }

@@ -8,10 +8,9 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Poll;
 
-use thiserror::Error;
-
-use crate::{AdminFailure, Boxed};
+use crate::Boxed;
 use shimai_cluster::agent_tools::ToolReply;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 thread_local! {
@@ -19,7 +18,7 @@ thread_local! {
 }
 
 /// A panic that has ended one computation.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "shimai has failed on the cluster's state: {0}; report this bug, and undo the last change with `shimai config rollback`"
 )]
@@ -53,9 +52,9 @@ pub(crate) trait FailedReply {
     fn of(panic: Panicked) -> Self;
 }
 
-impl<T> FailedReply for Result<T, AdminFailure> {
+impl<T> FailedReply for Result<T, Error> {
     fn of(panic: Panicked) -> Self {
-        Err(AdminFailure::new(ErrorKind::Failed, panic))
+        Err(Error::of(ErrorKind::Failed, panic.to_string()))
     }
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Manager;
-use super::admin::AdminError;
 use super::consensus::ProposeError;
 use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_model::Error;
 
 /// No new attempt begins after this time. It exceeds the 10 s that an attempt may wait for a leader that has died.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
@@ -57,23 +57,24 @@ impl Manager {
     }
 
     /// Commits an entry that does no harm if it is applied twice.
-    pub(super) async fn commit_entry(&self, entry: Entry) -> Result<(), AdminError> {
+    pub(super) async fn commit_entry(&self, entry: Entry) -> Result<(), Error> {
         Ok(self.propose_through_elections(&entry).await??)
     }
 
-    /// Confirms with a majority that `from` is the latest revision, and fails with [`Refusal::Revision`] if it is not.
+    /// Asks a majority whether `from` is the latest revision.
     ///
     /// This member's state may lag, so it cannot report alone that a command changes nothing. It proposes a change of a revision
     /// that cannot exist, which members of every release refuse with the number of the latest one.
-    pub(super) async fn confirm_revision(&self, from: u64) -> Result<(), AdminError> {
+    pub(super) async fn confirm_revision(&self, from: u64) -> Result<bool, Error> {
         let (by, sentence, configuration) = Default::default();
         let revision = Revision { number: 0, at: super::status::now(), by, sentence, configuration };
         match self.propose_through_elections(&Entry::Configure { from: u64::MAX, revision }).await? {
-            Err(Refusal::Revision { latest, .. }) if latest == from => Ok(()),
-            result => {
+            Err(Refusal::Revision { latest, .. }) if latest == from => Ok(true),
+            Ok(()) | Err(Refusal::Revision { .. }) => {
                 self.catch_up(from).await;
-                Ok(result?)
+                Ok(false)
             }
+            Err(refusal) => Err(refusal.into()),
         }
     }
 

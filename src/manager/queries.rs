@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::admin::AdminError;
-use super::admin::with_orphans_for;
+use super::admin::{no_revision, with_orphans_for};
 use super::status::now;
-use super::{AdminFailure, Boxed, Manager};
+use super::{Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ClusterCommand, ParsedCommand};
 use shimai_cluster::report::health::confirm_command;
 use shimai_cluster::report::json::{agent, instance};
@@ -15,7 +14,7 @@ use shimai_cluster::report::{PlacementReport, forecast, overview::Overview, stat
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
-use shimai_model::error_kind::ErrorKind;
+use shimai_model::Error;
 
 /// The form of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,11 +36,12 @@ impl Manager {
     ///
     /// # Errors
     /// The command is invalid, or the query has failed.
-    pub fn query_json<'a>(&'a self, command: &'a ClusterCommand) -> Boxed<'a, Result<Option<Value>, AdminFailure>> {
+    pub fn query_json<'a>(&'a self, command: &'a ClusterCommand) -> Boxed<'a, Result<Option<Value>, Error>> {
         crate::panics::request(async move {
             let state = self.consensus.latest();
             let written = with_orphans_for(&state, command).unwrap_or_else(|| effective::written(&state));
-            let mut output = match commands::foreign::interpret_typed(&written, &Default::default(), command)?.0 {
+            let parsed = commands::foreign::interpret_typed(&written, &Default::default(), command);
+            let mut output = match parsed.map_err(|error| command.explain(error))?.0 {
                 ParsedCommand::Edit(_) => None,
                 ParsedCommand::Show(_) => commands::query_json(&written, command),
                 ParsedCommand::Admin(AdminOperation::ShowTimeouts) => return Ok(Some(self.timeouts_json())),
@@ -82,7 +82,7 @@ impl Manager {
         state: &ClusterState,
         operation: &AdminOperation,
         form: Form,
-    ) -> Result<Option<Value>, AdminFailure> {
+    ) -> Result<Option<Value>, Error> {
         Ok(Some(match operation {
             AdminOperation::ShowTimeouts => form.render(|| self.timeouts_report(), || self.timeouts_json()),
             AdminOperation::NodeList => {
@@ -102,8 +102,7 @@ impl Manager {
                 form.render(|| self.quorum_report(is_explained), || self.quorum_json(is_explained))
             }
             AdminOperation::Forecast { lost, cuts, bad_disks } => {
-                let failures = forecast::SimulatedFailures::parse(state, lost, cuts, bad_disks)
-                    .map_err(|why| AdminFailure::new(ErrorKind::Invalid, why))?;
+                let failures = forecast::SimulatedFailures::parse(state, lost, cuts, bad_disks)?;
                 let voting = self.electorate(state);
                 let text = || forecast::forecast(state, &voting, &failures, now());
                 form.render(text, || forecast::forecast_json(state, &voting, &failures, now()))
@@ -270,13 +269,13 @@ fn revisions(state: &ClusterState, form: Form) -> Value {
 }
 
 /// The lines of `config diff`. By default it compares the latest revision with the one before.
-fn difference(state: &ClusterState, from: Option<u64>, to: Option<u64>) -> Result<Vec<String>, AdminError> {
+fn difference(state: &ClusterState, from: Option<u64>, to: Option<u64>) -> Result<Vec<String>, Error> {
     let latest = state.revision();
     let to = to.unwrap_or(latest);
     let from = from.unwrap_or(to.saturating_sub(1));
     let of = |number: u64| {
         let revision = state.revisions.iter().find(|revision| revision.number == number);
-        revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
+        revision.map(|revision| revision.configuration.clone()).ok_or_else(|| no_revision(number))
     };
     Ok(commands::difference(&of(from)?, &of(to)?))
 }

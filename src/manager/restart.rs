@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admin::{AdminError, Progress};
+use super::admin::Progress;
 use super::status::now;
 use super::{AdminReply, Manager};
 use shimai_cluster::commands::service_control::Restart;
@@ -14,6 +14,7 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::scheduler::storage_in_use::StopObstacle;
 use shimai_cluster::status::plan::Placement;
 use shimai_io::clock;
+use shimai_model::Error;
 
 /// The timeout for the service to stop, and again for it to start.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -36,7 +37,7 @@ impl Manager {
         node: Option<String>,
         by: String,
         progress: Progress,
-    ) -> Result<String, AdminError> {
+    ) -> Result<String, Error> {
         let restart = self.plan_restart(&service, node.as_deref())?;
         self.edit_configuration(|it| restart.stop(it), &format!("resource restart {service}: stopping"), &by, false)
             .await?;
@@ -61,7 +62,7 @@ impl Manager {
     }
 
     /// The dry run of a restart.
-    pub(super) async fn review_restart(&self, service: &str, node: Option<&str>) -> Result<AdminReply, AdminError> {
+    pub(super) async fn review_restart(&self, service: &str, node: Option<&str>) -> Result<AdminReply, Error> {
         let restart = self.plan_restart(service, node)?;
         self.check_can_commit().await?;
         let mut verdict = self.edit_configuration(|it| restart.stop(it), "", "", true).await?;
@@ -69,17 +70,17 @@ impl Manager {
         Ok(AdminReply::of_dry_run(verdict, true))
     }
 
-    fn plan_restart(&self, service: &str, node: Option<&str>) -> Result<Restart, AdminError> {
+    fn plan_restart(&self, service: &str, node: Option<&str>) -> Result<Restart, Error> {
         let state = self.consensus().latest();
         let written = effective::written(&state);
         if let Some(outer) = effective::disabled(&written, service) {
-            return Err(AdminError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
+            return Err(Error::new(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
         }
         let configuration = effective::configuration(&state);
         let stuck =
             StopObstacle::nodes_of(&configuration, &self.scheduler_status(&state, &configuration), now(), service);
         if let Some(host) = stuck.iter().find(|host| node.is_none_or(|node| node == *host)) {
-            return Err(AdminError::Unfit(format!(
+            return Err(Error::new(format!(
                 "cannot restart {service} on {host}: it is unmanaged, frozen, blocked or in maintenance; see `shimai why {service}`"
             )));
         }
@@ -92,7 +93,7 @@ impl Manager {
         node: Option<&str>,
         goal: TargetState,
         progress: &Progress,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let (started_at, mut states) = (clock::now(), self.consensus().state());
         loop {
             let (_, configuration, plan) = self.plan();
@@ -100,10 +101,7 @@ impl Manager {
             let fates: Vec<&Placement> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
             let Some(pending_reason) = pending_reason(&fates, node, goal)? else { return Ok(()) };
             if clock::now().since(started_at) >= TIMEOUT {
-                return Err(AdminError::Unfit(format!(
-                    "still waiting after {} s for {pending_reason}",
-                    TIMEOUT.as_secs()
-                )));
+                return Err(Error::new(format!("still waiting after {} s for {pending_reason}", TIMEOUT.as_secs())));
             }
             progress(pending_reason);
             let _ = tokio::time::timeout(POLL_INTERVAL, states.changed()).await;
@@ -112,7 +110,7 @@ impl Manager {
 }
 
 /// Describes what is still missing for `goal`, or returns `None` if it is reached. Fails if the service cannot start.
-fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -> Result<Option<String>, AdminError> {
+fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -> Result<Option<String>, Error> {
     for fate in fates {
         let Placement { service, before, after, reason } = fate;
         let is_on_node =
@@ -129,7 +127,7 @@ fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -
                 if !fates.iter().any(|other| other.service == *service && is_on_node(&other.after.nodes)) =>
             {
                 let why = reason.as_ref().map_or("no node is allowed to run it".to_owned(), ToString::to_string);
-                return Err(AdminError::Unfit(format!(
+                return Err(Error::new(format!(
                     "{service} stopped, but did not start again{}: {why}",
                     node.map_or("", |_| " there")
                 )));

@@ -7,13 +7,14 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use shimai_model::warning;
 
-use super::{AdminFailure, AdminReply, Manager};
+use super::{AdminReply, Manager};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::fencing::built_in::{WATCHDOG, timeout_of};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::grants::{LeaseBounds, LeaseTiming};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::timeouts::Timeouts;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The shortest watchdog timeout that outlasts a pause of 10 s. A fifth of it may have passed since the last feed.
@@ -33,16 +34,12 @@ impl Manager {
     }
 
     /// Commits the setting, unless the cluster has these timeouts already.
-    pub(super) async fn set_timeouts(
-        &self,
-        value: Timeouts,
-        options: &ReviewOptions,
-    ) -> Result<AdminReply, AdminFailure> {
+    pub(super) async fn set_timeouts(&self, value: Timeouts, options: &ReviewOptions) -> Result<AdminReply, Error> {
         // The log assumes that no lease from before the first change is longer than the default.
         if self.timing.lease() > LeaseTiming::ORDINARY.lease() {
             let message =
                 "the program that runs this member has chosen its own lease, so the timeouts cannot be changed";
-            return Err(AdminFailure::new(ErrorKind::Unsupported, message));
+            return Err(Error::of(ErrorKind::Unsupported, message));
         }
         self.check_can_commit().await?;
         let committed = self.commit(options, |edit| {
@@ -52,7 +49,7 @@ impl Manager {
             }
             Ok(is_changed)
         });
-        let (is_changed, _) = committed.await.map_err(|error| AdminFailure::new(error.kind(), error.message))?;
+        let (is_changed, _) = committed.await?;
         Ok(match options.is_dry_run {
             true => AdminReply::of_dry_run(Verdict::default(), is_changed),
             false => AdminReply::new(self.timeouts_report(), is_changed),

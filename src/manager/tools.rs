@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Manager;
-use super::admin::{AdminError, Progress};
+use super::admin::Progress;
 use super::status::now;
 use crate::Boxed;
 use shimai_cluster::agent_tools::{AttributeScope, ClusterView, MemberInfo, ToolReply, ToolRequest};
@@ -17,13 +17,14 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{Entry, MemberKind};
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 
 impl Manager {
     /// Executes a tool's request, and returns the reply.
     pub fn answer_tool(self: &Arc<Self>, request: ToolRequest) -> Boxed<'_, ToolReply> {
         crate::panics::request(async move {
             let own = self.consensus().node();
-            let done = |result: Result<(), AdminError>| match result {
+            let done = |result: Result<(), Error>| match result {
                 Ok(()) => ToolReply::Done,
                 Err(error) => ToolReply::Refused(error.to_string()),
             };
@@ -93,7 +94,7 @@ impl Manager {
         format!("an agent on {}", self.consensus().node())
     }
 
-    async fn propose(&self, report: Report) -> Result<(), AdminError> {
+    async fn propose(&self, report: Report) -> Result<(), Error> {
         Ok(self.consensus().propose(Entry::Report(report)).await??)
     }
 
@@ -158,7 +159,7 @@ impl Manager {
         name: &str,
         value: Option<&str>,
         matches: impl Fn(&str) -> bool + Sync,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let message = format!("{name}={}", value.unwrap_or_default());
         let edit = |configuration: &mut Configuration| {
             for node in configuration.nodes.iter_mut().filter(|node| matches(&node.name)) {

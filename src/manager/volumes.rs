@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Manager;
-use super::admin::AdminError;
 use super::consensus::Consensus;
 use super::member::message::{self, ROLLOUT};
 use super::status::has_recent_contact;
@@ -22,6 +21,7 @@ use shimai_cluster::scheduler::volume_definitions::{
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::clock;
+use shimai_model::Error;
 
 /// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.
 /// A daemon that does not know it refuses the call.
@@ -63,7 +63,7 @@ impl Manager {
         change: &mut ConfigurationChange,
         is_forced: bool,
         is_rollback: bool,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
             if self.consensus.latest().catalog().volumes.contains_key(&reference.resource)
@@ -78,12 +78,12 @@ impl Manager {
                 Ok(warnings) => change.hints.extend(warnings),
                 Err(why) if is_forced || change.forced.contains(&reference.service) => change.hints.push(why),
                 Err(why) if is_rollback => {
-                    return Err(AdminError::Unfit(format!(
+                    return Err(Error::new(format!(
                         "{why}; this revision needs a volume that was deleted or is no longer defined, so create that volume first, or see `shimai config diff` and undo the other changes one by one"
                     )));
                 }
                 Err(why) => {
-                    return Err(AdminError::Unfit(format!(
+                    return Err(Error::new(format!(
                         "{why}; create or restore the volume first, correct the name or the .res files, or add --force"
                     )));
                 }

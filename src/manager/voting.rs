@@ -7,13 +7,15 @@ use std::time::Duration;
 use shimai_model::warning;
 use tokio::time::{Instant, sleep};
 
-use super::{AdminError, AdminFailure, AdminReply, Manager};
+use super::{AdminReply, Manager};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::voting::{self, VotingChange};
-use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
+use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// How long a command waits for its effect. It is below the 60 s after which `shimai` gives up.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +36,7 @@ impl Manager {
         &self,
         change: VotingChange,
         options: &ReviewOptions,
-    ) -> Result<AdminReply, AdminFailure> {
+    ) -> Result<AdminReply, Error> {
         self.check_voting_change(&change)?;
         if options.is_dry_run {
             return self.review_voting(change, options).await;
@@ -49,10 +51,10 @@ impl Manager {
                 edit.change_voting(change.clone());
                 Ok(())
             });
-            committed.await.map_err(|error| AdminFailure::new(error.kind(), error.message))?;
+            committed.await?;
         }
         if !self.wait_for_votes().await {
-            return Err(AdminFailure::new(
+            return Err(Error::of(
                 ErrorKind::Unfinished,
                 "the change is stored, but the votes have not changed yet; see `shimai quorum status`",
             ));
@@ -61,7 +63,7 @@ impl Manager {
         Ok(AdminReply::new(format!("After the change:\n{}", self.quorum_report(true)), is_changed))
     }
 
-    async fn review_voting(&self, change: VotingChange, options: &ReviewOptions) -> Result<AdminReply, AdminFailure> {
+    async fn review_voting(&self, change: VotingChange, options: &ReviewOptions) -> Result<AdminReply, Error> {
         self.check_can_commit().await?;
         if !matches!(change, VotingChange::Votes { votes: Some(1..), .. }) {
             // An older member refuses this change.
@@ -69,7 +71,7 @@ impl Manager {
                 edit.change_voting(change.clone());
                 Ok(())
             });
-            reviewed.await.map_err(|error| AdminFailure::new(error.kind(), error.message))?;
+            reviewed.await?;
         }
         let before = self.consensus.latest();
         let mut after = ClusterState::clone(&before);
@@ -77,22 +79,20 @@ impl Manager {
         Ok(AdminReply::of_dry_run(Verdict::default(), rules(&after) != rules(&before)))
     }
 
-    fn check_voting_change(&self, change: &VotingChange) -> Result<(), AdminError> {
+    fn check_voting_change(&self, change: &VotingChange) -> Result<(), Error> {
         let mut state = ClusterState::clone(&self.consensus.latest());
-        if let VotingChange::Votes { node, .. } = change
-            && !state.members.contains_key(node)
-        {
-            return Err(Refusal::Unknown(node.clone()).into());
+        if let VotingChange::Votes { node, .. } = change {
+            Object::Node.find(&state.members, node)?;
         }
         change.apply(&mut state);
         let view = self.consensus.voting_view(&state);
         if view.wanted.keys().all(|name| state.votes_of(name) == 0) {
-            return Err(AdminError::Unfit(
-                "no member would have a vote; first give one to another member with `shimai quorum votes`".into(),
+            return Err(Error::new(
+                "no member would have a vote; first give one to another member with `shimai quorum votes`",
             ));
         }
         if !voting::has_majority(&view.wanted, |name| view.present.contains(name)) {
-            return Err(AdminError::Unfit(format!(
+            return Err(Error::new(format!(
                 "bring back the missing members first, or the cluster would lose quorum:\n{}",
                 self.votes(false)
             )));

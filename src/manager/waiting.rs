@@ -9,13 +9,14 @@ use tokio::time::{sleep, timeout};
 
 use super::admin::Progress;
 use super::status::now;
-use super::{AdminFailure, AdminReply, Boxed, Manager};
+use super::{AdminReply, Boxed, Manager};
 use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{ClusterCommand, WaitCondition};
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::scheduler::storage_in_use::StopObstacle;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The shortest time between two checks, each of which runs the scheduler.
@@ -39,7 +40,7 @@ impl Manager {
         reply: AdminReply,
         command: &'a ClusterCommand,
         progress: &'a Progress,
-    ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
+    ) -> Boxed<'a, Result<AdminReply, Error>> {
         crate::panics::request(async move {
             if let Some(wait) =
                 self.wait_condition(&self.consensus.latest(), command).filter(|_| !command.flags.is_dry_run)
@@ -56,7 +57,7 @@ impl Manager {
         wait: &WaitCondition,
         revision: u64,
         progress: &Progress,
-    ) -> Result<Vec<String>, AdminFailure> {
+    ) -> Result<Vec<String>, Error> {
         let (mut states, mut pending) = (self.consensus.state(), String::new());
         let outcome = timeout(wait.timeout, async {
             loop {
@@ -81,12 +82,12 @@ impl Manager {
             let message = format!(
                 "the change is saved, but the cluster is still busy after {limit}: {pending}; see `shimai cluster status`"
             );
-            Err(AdminFailure::new(ErrorKind::Unfinished, message))
+            Err(Error::of(ErrorKind::Unfinished, message))
         })
     }
 
     /// Fails if the cluster is idle, and the command has not had its effect.
-    fn check_idle(&self, wait: &WaitCondition, revision: u64, scope: Scope) -> Result<Activity, AdminFailure> {
+    fn check_idle(&self, wait: &WaitCondition, revision: u64, scope: Scope) -> Result<Activity, Error> {
         let has_quorum = self.consensus.has_quorum().current();
         let (state, configuration, plan) = self.plan();
         if !has_quorum || state.revision() < revision {
@@ -127,6 +128,6 @@ enum Activity {
     Busy(String),
 }
 
-fn no_effect(kind: ErrorKind, why: &str) -> AdminFailure {
-    AdminFailure::new(kind, format!("the change is saved, but has not taken effect: {why}"))
+fn no_effect(kind: ErrorKind, why: &str) -> Error {
+    Error::of(kind, format!("the change is saved, but has not taken effect: {why}"))
 }

@@ -46,13 +46,6 @@ impl Error {
         Self { has_default_kind: true, ..Self::of(ErrorKind::Invalid, message) }
     }
 
-    /// The error for a snapshot that does not exist.
-    #[must_use]
-    pub fn no_snapshot(volume: &str, name: &str) -> Self {
-        Self::of(ErrorKind::NotFound, format!("the volume {volume} has no snapshot {name:?}"))
-            .next(format!("snapshot list {volume}"))
-    }
-
     /// The refusal of a change of the volume `name` while another command is changing it.
     #[must_use]
     pub fn busy(name: &str, command: &str) -> Self {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Why a management request failed, for programs that must react to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum ErrorKind {
     /// The request is malformed, or an argument is out of range.
     Invalid,

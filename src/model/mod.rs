@@ -11,6 +11,7 @@ pub mod error_kind;
 pub mod generation_id;
 pub mod ids;
 pub mod interval;
+pub mod lookup;
 pub mod member;
 pub mod mutants;
 pub mod names;

@@ -3,28 +3,24 @@
 use std::collections::BTreeMap;
 
 use shimai_api::view::{StorageView, VolumeView};
-use shimai_api::{ApiError, ErrorKind, Reply, Request, Selection};
-use shimai_cluster::catalog::CatalogError;
-
-use super::storage_view::api_error;
+use shimai_api::{ErrorKind, Reply, Request, Selection};
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 
 /// Answers a query from a view of the whole catalog.
-pub fn answer(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
+pub fn answer(view: &StorageView, request: &Request) -> Result<Reply, Error> {
     let reply = select(view, request);
     // A caller may act on the absence of an object, which a member without quorum cannot know.
-    reply.map_err(|mut error| {
-        if view.is_stale && error.kind == ErrorKind::NotFound {
-            (error.kind, error.next) = (ErrorKind::NoQuorum, Some("quorum status".into()));
-        }
-        error
+    reply.map_err(|error| match view.is_stale && error.kind == ErrorKind::NotFound {
+        true => error.with_kind(ErrorKind::NoQuorum).next("quorum status"),
+        false => error,
     })
 }
 
-fn select(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
+fn select(view: &StorageView, request: &Request) -> Result<Reply, Error> {
     Ok(match request {
         Request::Pools(Selection { name, .. }) => {
-            let missing = |pool: &str| not_found(format!("there is no pool {pool:?}"), "pool list");
-            Reply::Pools(view.list(named(&view.pools, name, |it| &it.name, missing)?))
+            Reply::Pools(view.list(named(Object::Pool, &view.pools, name, |it| &it.name)?))
         }
         Request::Volumes(Selection { name, labels, .. }) => {
             let mut all = volumes(view, name)?;
@@ -33,43 +29,39 @@ fn select(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
         }
         Request::Snapshots(Selection { name, volume, labels, .. }) => {
             let all: Vec<_> = volumes(view, volume)?.into_iter().flat_map(|it| it.snapshots).collect();
-            let missing = |name: &str| api_error(CatalogError::no_snapshot(volume.as_deref().unwrap_or("*"), name));
-            let mut all = named(&all, name, |it| &it.name, missing)?;
+            let mut all = named(Object::Snapshot(volume.as_deref().unwrap_or("*")), &all, name, |it| &it.name)?;
             all.retain(|it| includes(&it.labels, labels));
             Reply::Snapshots(view.list(all))
         }
         Request::Schedules(Selection { name, volume, .. }) => {
-            let all: Vec<_> =
-                volumes(view, volume)?.into_iter().flat_map(|it| it.schedules).map(|it| (it.label(), it)).collect();
-            let volume = volume.as_deref().unwrap_or("*");
-            let missing =
-                |job: &str| not_found(format!("{volume} has no {} schedule", job.escape_debug()), "schedule list");
-            let found = named(&all, name, |it| it.0.as_str(), missing)?;
-            Reply::Schedules(view.list(found.into_iter().map(|it| it.1).collect()))
+            let all = volumes(view, volume)?.into_iter().flat_map(|it| it.schedules);
+            let found = Vec::from_iter(all.filter(|it| name.as_ref().is_none_or(|job| it.label() == *job)));
+            if let Some(job) = name.as_ref().filter(|_| found.is_empty()) {
+                let volume = volume.as_deref().unwrap_or("*");
+                let message = format!("{volume} has no {} schedule", job.escape_debug());
+                return Err(Error::of(ErrorKind::NotFound, message).next("schedule list"));
+            }
+            Reply::Schedules(view.list(found))
         }
         Request::Watch(_) => Reply::Storage(view.clone()),
-        _ => return Err(ApiError::new(ErrorKind::Unsupported, "this version does not support the request")),
+        _ => return Err(Error::of(ErrorKind::Unsupported, "this version does not support the request")),
     })
 }
 
-fn volumes(view: &StorageView, name: &Option<String>) -> Result<Vec<VolumeView>, ApiError> {
-    named(&view.volumes, name, |it| &it.name, |name| not_found(format!("there is no volume {name:?}"), "volume list"))
+fn volumes(view: &StorageView, name: &Option<String>) -> Result<Vec<VolumeView>, Error> {
+    named(Object::Volume, &view.volumes, name, |it| &it.name)
 }
 
 /// The items of that name, of which there must be one. Without a name, all items.
 pub fn named<T: Clone>(
+    object: Object<'_>,
     items: &[T],
     name: &Option<String>,
     name_of: fn(&T) -> &str,
-    missing: impl FnOnce(&str) -> ApiError,
-) -> Result<Vec<T>, ApiError> {
+) -> Result<Vec<T>, Error> {
     let Some(name) = name else { return Ok(items.to_vec()) };
     let found: Vec<T> = items.iter().filter(|it| name_of(it) == name).cloned().collect();
-    if found.is_empty() { Err(missing(name)) } else { Ok(found) }
-}
-
-pub fn not_found(message: String, next: &str) -> ApiError {
-    ApiError::new(ErrorKind::NotFound, message).next(next)
+    if found.is_empty() { Err(object.unknown(name, items.iter().map(name_of))) } else { Ok(found) }
 }
 
 fn includes(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {

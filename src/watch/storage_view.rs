@@ -6,16 +6,17 @@ use shimai_api::view::{
     AttachmentView, BackupView, CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView,
     SnapshotView, StorageView, VolumeState, VolumeView,
 };
-use shimai_api::{ApiError, ErrorKind, Id, build};
+use shimai_api::{ApiError, Id, build};
 use shimai_cluster::catalog::{
-    self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
-    Snapshot, SnapshotState, Volume, VolumeCopy,
+    self, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId, Snapshot,
+    SnapshotState, Volume, VolumeCopy,
 };
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_control::copies::CopyStatus;
+use shimai_model::Error;
 use shimai_model::ids::CheckpointId;
 
 use super::conversion;
@@ -284,9 +285,11 @@ pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> Operation
     build!(OperationView { id, command, volume, object, caller, key, state, started, ended, activity, obstacle, error })
 }
 
-pub fn api_error(error: CatalogError) -> ApiError {
-    let mut converted = ApiError::new(error.kind(), error.message);
-    converted.exit_code = if error.is_usage { ErrorKind::Invalid } else { ErrorKind::Failed }.exit_code();
-    converted.next = error.next;
+/// The form of an error in the management API.
+pub fn api_error(error: Error) -> ApiError {
+    let exit_code = error.exit_code();
+    let mut converted = ApiError::new(error.kind, error.message);
+    converted.exit_code = exit_code;
+    converted.next = error.advice;
     converted
 }

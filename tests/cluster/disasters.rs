@@ -179,7 +179,7 @@ fn members_move_to_new_addresses_alone_and_all_at_once(rules: Rules) {
     let mut lab = lab_with_volume(rules);
     assert_has(&lab.refused(0, "cluster readdress alpha=10.77.0.21"), "cannot listen");
     assert_has(&lab.refused(0, "cluster readdress bravo=10.77.0.3"), "belongs to charlie");
-    assert_has(&lab.refused(0, "cluster readdress delta=10.77.0.4"), "no member");
+    assert_has(&lab.refused(0, "cluster readdress delta=10.77.0.4"), "there is no node \"delta\"");
     renumber(&lab, 0, 21);
     lab.ok(0, "cluster readdress alpha=10.77.0.21");
     lab.fill("data", 3);

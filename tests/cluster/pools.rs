@@ -84,7 +84,7 @@ fn ext4_pool_refuses_what_does_not_fit_and_deletes_only_its_own_files() {
     let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
     let create = format!("pool create files --dir {}", directory.display());
     assert_refused(&lab, &format!("{create}/below"), "is not an existing directory");
-    assert_refused(&lab, &format!("{create} --nodes alpha,delta"), "not a member");
+    assert_refused(&lab, &format!("{create} --nodes alpha,delta"), "there is no node \"delta\"");
     let store = lab.node(1).dir.join("state/cluster/disks");
     assert_refused(&lab, &format!("pool create files --dir {}", store.display()), "on bravo: shimaid keeps its own");
     assert!(!directory.exists() && !store.exists());

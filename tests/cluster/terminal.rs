@@ -70,7 +70,10 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     for detailed in [lab.ok(0, "status"), status(&lab, "--full")] {
         assert!(detailed.contains("role:Primary") && !detailed.contains("PRIMARIES"), "{detailed}");
     }
-    assert!(lab.refused(0, "wait dta").contains("there is no volume or service \"dta\""));
+    for command in ["wait", "status", "status --json", "why", "role", "primary", "up", "resource enable"] {
+        let refusal = lab.refused(0, &format!("{command} dta"));
+        assert!(refusal.contains("there is no resource \"dta\"; did you mean data?"), "{command}: {refusal}");
+    }
 
     lab.kill(2);
     lab.wait_for_members();
@@ -91,7 +94,7 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     lab.ok(0, "wait");
     assert!(lab.refused(0, "wait data --timeout 1").contains("data: it is not running"));
     lab.ok(0, "volume delete data --yes");
-    assert!(lab.refused(0, "wait data").contains("there is no volume or service"));
+    assert!(lab.refused(0, "wait data").contains("there is no resource"));
     let text = status(&lab, "");
     assert!(!text.contains("data"), "{text}");
 }

@@ -83,6 +83,14 @@ fn stored_catalog_transaction_applies_and_keeps_every_field() {
 }
 
 #[test]
+fn errors_keep_their_exact_encoding() {
+    for line in golden("members/catalog-error.jsonl").lines() {
+        let error: shimai::model::Error = serde_json::from_str(line).unwrap();
+        assert_eq!(serde_json::to_string(&error).unwrap(), line);
+    }
+}
+
+#[test]
 fn log_entries_and_snapshots_keep_every_field() {
     assert_samples_survive::<state::Entry>("members/entry");
     assert_samples_survive::<state::ClusterState>("members/state");
@@ -120,7 +128,7 @@ fn catalog_and_multi_copy_records_keep_every_field() {
 #[test]
 fn replies_about_storage_keep_every_field() {
     assert_samples_survive::<control::copies::CopyStatus>("members/copy-status");
-    assert_samples_survive::<catalog::CatalogError>("members/catalog-error");
+    assert_samples_survive::<shimai::model::Error>("members/catalog-error");
     assert_samples_survive::<catalog::PoolUsage>("members/pool-usage");
     assert_samples_survive::<volume_definitions::VolumeDefinition>("members/volume-definition");
 }

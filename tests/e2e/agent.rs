@@ -125,7 +125,7 @@ fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
         (&[("adjust_master_score", "5 10 1000")], (CONFIGURED, "four numbers")),
         (&[("adjust_master_score", "5 10 1000 999")], (CONFIGURED, "four numbers")),
         (&[("connect_only_after_promote", "true")], (CONFIGURED, "remove it")),
-        (&[("drbd_resource", "elsewhere")], (ARGUMENTS, "there is no resource elsewhere")),
+        (&[("drbd_resource", "elsewhere")], (ARGUMENTS, "there is no resource \"elsewhere\"")),
         (&[("drbdconf", "/no/such/file")], (INSTALLED, "/no/such/file")),
     ] {
         agent.assert_result(a, "validate-all", parameters, expected);

@@ -264,6 +264,7 @@ fn drbdadm_and_drbdsetup_aliases_match_output_and_exit_codes() {
 
     assert!(refused(b, "drbdadm primary data", 11).contains("State change failed: (-1)"));
     assert!(refused(a, "drbdsetup status nosuch", 10).contains("No such resource"));
+    refused(a, "drbdadm status nosuch", 10);
     refused(a, "drbdadm role nosuch", 1);
     refused(a, "drbdadm secondary nosuch data", 1);
     assert_eq!(ok(a, "drbdadm role data"), "Secondary/Secondary\n", "one invalid target must not affect the others");

@@ -131,7 +131,7 @@ fn lint_and_dump_cover_only_the_named_resources() {
     let all = workspace.ok(&["lint"]);
     assert!(all.lines().count() == 3 && all.contains("resource u is stacked on r"), "{all}");
     assert!(workspace.refused(&["dump", "r/7"], 1).contains("whole resources"));
-    assert!(workspace.refused(&["lint", "nosuch"], 1).contains("there is no resource nosuch"));
+    assert!(workspace.refused(&["lint", "nosuch"], 1).contains("there is no resource \"nosuch\""));
 }
 
 #[test]

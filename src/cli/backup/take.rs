@@ -9,6 +9,7 @@ use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
 use shimai_backup::encryption::read_recipients;
 use shimai_backup::requests::DaemonRequest;
 use shimai_backup::{CopyIsBehind, Job, Location, Output, take};
+use shimai_model::Error;
 use shimai_model::state::DiskState;
 
 use super::continuation::progress;
@@ -91,6 +92,9 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
         }
         // A daemon before 0.5.0 does not know the field.
         Err(error) if error.kind == ErrorKind::Invalid && job.snapshot.is_some() => Ok(false),
+        Err(error) if error.kind == ErrorKind::NotFound => {
+            bail!(Error::of(error.kind, error.message).with_advice(error.next))
+        }
         Err(error) if error.kind != ErrorKind::Unsupported => match &error.next {
             Some(next) => bail!("{error}; see `shimai {next}`"),
             None => Err(error.into()),

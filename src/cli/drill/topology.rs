@@ -8,6 +8,7 @@ use shimai_cluster::configuration::{Configuration, Primitive, Service, ServiceKi
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::NodeState;
+use shimai_model::lookup::Object;
 
 /// The parts and capabilities of a cluster, which determine the drill's scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,9 +44,7 @@ impl Topology {
             (None, _) if volumes.is_empty() => {
                 bail!("this cluster manages no replicated volume; add one with `shimai resource create`")
             }
-            (None, _) => {
-                bail!("{} is not a volume of this cluster; the volumes are {}", wanted.unwrap_or_default(), known())
-            }
+            (None, _) => bail!(Object::Resource.unknown(wanted.unwrap_or_default(), volumes.values())),
         };
         let outermost = configuration.services.iter().find(|service| contains_service(service, primitive));
         let mut primitives = Vec::new();
@@ -267,7 +266,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         );
         assert!(topology.has_fence_device && topology.has_third_vote);
         let unknown = Topology::read(&overview(), &configuration, Some("other")).unwrap_err().to_string();
-        assert_eq!(unknown, "other is not a volume of this cluster; the volumes are data");
+        assert_eq!(unknown, "there is no resource \"other\"");
     }
 
     #[test]

@@ -25,6 +25,7 @@ use shimai_api::{
 };
 use shimai_backup::encryption::read_recipients;
 use shimai_watch::storage_query;
+use shimai_watch::storage_view::api_error;
 
 pub(super) use self::arguments::StorageArguments;
 use self::arguments::{Format, SnapshotArguments, SnapshotName, VolumeArguments};
@@ -200,7 +201,8 @@ fn confirm(common: &Common, command: &StorageArguments) -> Result<bool, ApiError
     };
     let view = fetch_view(&common.socket(), common.deadline(false))?;
     if !matches!(command, StorageArguments::Volume(VolumeArguments::Delete { if_exists: true, .. })) {
-        storage_query::answer(&view, &Request::Volumes(build!(Selection { name: Some(name.clone()) })))?;
+        storage_query::answer(&view, &Request::Volumes(build!(Selection { name: Some(name.clone()) })))
+            .map_err(api_error)?;
     }
     let mut warnings = vec![warning];
     for volume in view.volumes.iter().filter(|it| it.name == *name && matches!(command, StorageArguments::Snapshot(_)))

@@ -129,8 +129,11 @@ fn run_shimai(command_line: Vec<String>) -> u8 {
             match &mut arguments.command {
                 Command::InvalidateRemote(options) => options.yes = true,
                 Command::Primary(options) => options.yes = true,
-                // DRBD's tools show no cluster status.
-                Command::Status(options) => options.volumes = true,
+                Command::Status(options) => {
+                    // DRBD's tools show no cluster status.
+                    options.volumes = true;
+                    options.is_drbd_tool = true;
+                }
                 _ => {}
             }
             devices::run(arguments)

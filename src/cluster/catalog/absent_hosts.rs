@@ -16,10 +16,11 @@ use super::copy_health::has_failed_copy;
 use super::holding::Holding;
 use super::tombstones::Cause;
 use super::{
-    CatalogError, Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set,
-    is_asynchronous, is_in_sync, is_online,
+    Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set, is_asynchronous, is_in_sync,
+    is_online,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::mutants::Mutant;
 
@@ -66,7 +67,7 @@ pub(super) fn check_enough_take_part(
     name: &str,
     volume: &Volume,
     operation: &Operation,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     check_enough_copies(state, name, volume, |node| copy_takes_part(operation, node))
 }
 
@@ -75,7 +76,7 @@ fn check_enough_copies(
     name: &str,
     volume: &Volume,
     takes_part: impl Fn(&str) -> bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let (present, absent): (Vec<&str>, Vec<&str>) =
         volume.copies.keys().map(String::as_str).partition(|node| takes_part(node));
     if absent.is_empty() {
@@ -89,7 +90,7 @@ fn check_enough_copies(
     } else {
         return Ok(());
     };
-    Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
+    Err(Error::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
 }
 
 /// Checks that an operation may start the grant record again without its absent hosts.
@@ -98,12 +99,12 @@ pub(super) fn check_record_can_restart(
     name: &str,
     volume: &Volume,
     operation: &Operation,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     check_enough_take_part(state, name, volume, operation)?;
     let absent = absent_hosts(volume, operation);
     if let Some(node) = absent.iter().find(|node| is_online(state, node) && !volume.is_unprepared(node)) {
         // The scheduler would keep the volume running there.
-        return Err(CatalogError::new(format!("{node} is online again")));
+        return Err(Error::new(format!("{node} is online again")));
     }
     let holder = state.grants.record(name).and_then(|record| record.holder.as_ref());
     if holder.is_some_and(|holder| absent.contains(&holder.node)) && !Mutant::IgnoreAbsentHolder.active() {
@@ -113,11 +114,9 @@ pub(super) fn check_record_can_restart(
 }
 
 /// The refusal of a command that has to wait for a failover.
-pub(super) fn lost_primary(name: &str) -> CatalogError {
-    let mut error =
-        CatalogError::new(format!("{name} has lost its Primary; let the remaining copy become Primary first"));
-    error.is_transient = true;
-    error.next(format!("why {name}"))
+pub(super) fn lost_primary(name: &str) -> Error {
+    let message = format!("{name} has lost its Primary; let the remaining copy become Primary first");
+    Error::new(message).next(format!("why {name}")).transient()
 }
 
 /// Gives each absent copy of a grow its backlog.

@@ -23,12 +23,13 @@ use super::snapshot_parts::ready_part;
 use super::tombstones::Cause;
 use super::users::{objection, replace_contents};
 use super::{
-    Backlog, CatalogError, Edit, Failure, GrantChange, Identity, MountState, OldData, Operation, OperationKind,
-    Progress, Snapshot, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync,
-    is_online, resources, volume_service,
+    Backlog, Edit, Failure, GrantChange, Identity, MountState, OldData, Operation, OperationKind, Progress, Snapshot,
+    SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync, is_online, resources,
+    volume_service,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
 
@@ -91,7 +92,7 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operat
 
 /// Advances the operation that a command has just begun. An immediate undo refuses the command, whose request has no record
 /// yet in which it could fail.
-pub(super) fn advance_new(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+pub(super) fn advance_new(edit: &mut Edit<'_>, name: &str) -> Result<(), Error> {
     let begun = edit.volume(name)?.operation.as_ref().map(|operation| (operation.id, operation.kind.clone()));
     advance(edit);
     match begun.zip(edit.catalog.volumes.get(name).and_then(|volume| volume.failure.as_ref())) {

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeSet;
 
-use super::CatalogError;
 use super::absent_hosts::defer_restart;
 use super::advance::{new_copy, node_list, undo};
 use super::attachments::unused_host;
@@ -30,6 +29,7 @@ use super::{
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
 
@@ -210,7 +210,7 @@ fn equal_disks(
     name: &str,
     volume: &Volume,
     operation: &Operation,
-) -> Result<(BTreeSet<String>, u64), CatalogError> {
+) -> Result<(BTreeSet<String>, u64), Error> {
     let stopped = |node: &String| Some((node.clone(), operation.nodes.get(node)?.stopped_disk?.generation));
     // The only copy that takes part has marks for the absent one, so only its generation can be checked.
     if let [(node, generation)] = &volume.copies.keys().filter_map(stopped).collect::<Vec<_>>()[..]
@@ -225,14 +225,12 @@ fn equal_disks(
     };
     match volume.copies.keys().map(generation).collect::<Vec<_>>()[..] {
         [Some(one), Some(other)] if one == other => Ok((volume.copies.keys().cloned().collect(), one)),
-        _ => Err(CatalogError::new(
-            "the copies were not equal when the volume had stopped; try again when they are in sync",
-        )),
+        _ => Err(Error::new("the copies were not equal when the volume had stopped; try again when they are in sync")),
     }
 }
 
 /// Lets the scheduler run the volume on every host of `set`.
-fn resize_clone(edit: &mut Edit<'_>, name: &str, set: &CopySet, operation: &Operation) -> Result<(), CatalogError> {
+fn resize_clone(edit: &mut Edit<'_>, name: &str, set: &CopySet, operation: &Operation) -> Result<(), Error> {
     let Some(command) = resources::clone_max_command(&edit.configuration(), name, set.hosts.len()) else {
         return Ok(());
     };

@@ -18,12 +18,14 @@ use super::holding::Holding;
 use super::placement::promotion_ban;
 use super::writers::{Writer, record_writer};
 use super::{
-    Attachment, CatalogError, DetachRequest, Edit, Failure, Identity, NewCopy, NodeOffers, OperationKind, Volume,
-    attachment, copy_set, has_reached, holder, is_asynchronous, is_online, pinned_node, plan_add_copy, volume_service,
+    Attachment, DetachRequest, Edit, Failure, Identity, NewCopy, NodeOffers, OperationKind, Volume, attachment,
+    copy_set, has_reached, holder, is_asynchronous, is_online, pinned_node, plan_add_copy, volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
+use shimai_model::error_kind::ErrorKind;
 
 /// The longest owner: a Kubernetes namespace, a slash and the name of a pod.
 const OWNER_BYTES_MAX: usize = 320;
@@ -38,7 +40,7 @@ pub fn plan_attach(
     name: &str,
     (node, owner): (&str, Option<&str>),
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     owner.map_or(Ok(()), check_owner)?;
     let volume = edit.catalog.volume(name)?.clone();
     check_node(edit.state, node)?;
@@ -51,7 +53,7 @@ pub fn plan_attach(
         if existing.node == node && existing.owner.as_deref() == owner && !is_ending {
             return Ok(existing.id);
         }
-        return Err(CatalogError { is_transient: is_ending, ..Writer::Attachment(existing).refusal(name) });
+        return Err(Writer::Attachment(existing).refusal(name).transient_if(is_ending));
     }
     super::cluster_stop::check_not_stopped(edit.state)?;
     record_writer(edit, name)?;
@@ -65,35 +67,33 @@ pub fn plan_attach(
     Ok(id)
 }
 
-pub(super) fn check_owner(owner: &str) -> Result<(), CatalogError> {
+pub(super) fn check_owner(owner: &str) -> Result<(), Error> {
     if (1..=OWNER_BYTES_MAX).contains(&owner.len()) && owner.chars().all(|c| c.is_ascii_graphic()) {
         return Ok(());
     }
-    Err(CatalogError::usage(format!("invalid owner: use 1 to {OWNER_BYTES_MAX} ASCII characters without spaces")))
+    Err(Error::usage(format!("invalid owner: use 1 to {OWNER_BYTES_MAX} ASCII characters without spaces")))
 }
 
-fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &NodeOffers) -> Result<(), Error> {
     // The host of the previous attachment is about to free its place.
     let is_transient = !edit.catalog.volume(name)?.temporary_hosts.is_empty();
     let request = NewCopy { node: node.into(), is_diskless: true, ..NewCopy::default() };
-    volume_for_new_host(edit, name, &request).map_err(transient)?;
-    plan_add_copy(edit, name, &request, offers)
-        .map_err(|error| if is_transient && error.is_usage { transient(error) } else { error })?;
+    volume_for_new_host(edit, name, &request).map_err(Error::transient)?;
+    plan_add_copy(edit, name, &request, offers).map_err(|error| {
+        let is_about_input = error.exit_code() == ErrorKind::Invalid.exit_code();
+        error.transient_if(is_transient && is_about_input)
+    })?;
     edit.volume(name)?.temporary_hosts.insert(node.into());
     Ok(())
 }
 
-pub(super) fn transient(error: CatalogError) -> CatalogError {
-    CatalogError { is_transient: true, ..error }
-}
-
 /// Checks that the scheduler can make a node the Primary of a volume, once the node is a host.
-pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), Error> {
     let (state, volume, configuration) = (edit.state, edit.catalog.volume(name)?, edit.configuration());
-    let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
+    let refuse = |message: String, next: String| Err(Error::new(message).next(next));
     let stopping = volume.operation.as_ref().filter(|it| it.kind != OperationKind::Grow);
     if let Some(operation) = stopping.filter(|it| it.nodes.contains_key(node) || volume.copies.is_empty()) {
-        return Err(transient(CatalogError::busy(name, operation.kind.command())));
+        return Err(Error::busy(name, operation.kind.command()).transient());
     }
     check_schedulable(state, &configuration, node)?;
     check_managed(edit, name, volume)?;
@@ -122,7 +122,7 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
     } else {
         return Ok(());
     };
-    refuse(message, format!("why {name}")).map_err(transient)
+    refuse(message, format!("why {name}")).map_err(Error::transient)
 }
 
 /// Refuses a change that would take the role from a node whose attachment needs it, if `affects` accepts that node.
@@ -130,7 +130,7 @@ pub(super) fn check_not_pinned(
     state: &ClusterState,
     name: &str,
     affects: impl FnOnce(&str) -> bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     check_not_attached(state, name, |node| super::pinning_attachment(state, name).is_some() && affects(node))
 }
 
@@ -138,11 +138,7 @@ pub(super) fn check_not_pinned(
 ///
 /// # Errors
 /// The message names the node and the owner.
-pub fn check_not_attached(
-    state: &ClusterState,
-    name: &str,
-    affects: impl FnOnce(&str) -> bool,
-) -> Result<(), CatalogError> {
+pub fn check_not_attached(state: &ClusterState, name: &str, affects: impl FnOnce(&str) -> bool) -> Result<(), Error> {
     let affected = attachment(state, name).filter(|it| affects(&it.node));
     affected.map_or(Ok(()), |it| Err(Writer::Attachment(it).refusal(name)))
 }
@@ -157,7 +153,7 @@ pub fn plan_detach(
     name: &str,
     (node, owner): (Option<&str>, Option<&str>),
     is_forced: bool,
-) -> Result<Option<Attachment>, CatalogError> {
+) -> Result<Option<Attachment>, Error> {
     let (id, volume) = (edit.random(), edit.volume(name)?);
     let is_meant = |it: &Attachment| {
         node.is_none_or(|node| it.node == node) && owner.is_none_or(|owner| it.owner.as_deref() == Some(owner))
@@ -200,11 +196,11 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, devic
 ///
 /// # Errors
 /// The attachment has ended, so another user may be formatting the volume.
-pub fn record_formatted(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+pub fn record_formatted(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), Error> {
     let volume = edit.volume(name)?;
     if volume.attachment.as_ref().is_none_or(|it| it.id != id) {
         let message = format!("cannot record that {name} is formatted: the attachment has ended in the meantime");
-        return Err(CatalogError::new(message).next(StorageAction::Attach { volume: name }));
+        return Err(Error::new(message).next(StorageAction::Attach { volume: name }));
     }
     volume.awaits_format = false;
     Ok(())

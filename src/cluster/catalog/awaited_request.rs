@@ -6,9 +6,10 @@
 //! Invariant: no result rests on the absence of a failure. A command can miss any number of states.
 
 use super::goals::{awaited_work, deleted};
-use super::{CatalogError, Edit, Goal, Operation, OperationKind, RequestRecord, Volume, request_outcome, undone};
+use super::{Edit, Goal, Operation, OperationKind, RequestRecord, Volume, request_outcome, undone};
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// A request on a volume that has been planned.
@@ -54,7 +55,7 @@ impl AwaitedRequest {
 
     /// The result, or `None` while the request runs.
     #[must_use]
-    pub fn outcome(&self, state: &ClusterState) -> Option<Result<(), CatalogError>> {
+    pub fn outcome(&self, state: &ClusterState) -> Option<Result<(), Error>> {
         if let Some(record) = self.id.and_then(|id| state.catalog().request(id)) {
             return request_outcome(state, record);
         }
@@ -70,7 +71,7 @@ impl AwaitedRequest {
     /// Like [`outcome`](Self::outcome), but succeeds as soon as the operation is committed. An undo ends the request in the
     /// same transaction, so a request that outlasts its operation has passed the commit.
     #[must_use]
-    pub fn commit_outcome(&self, state: &ClusterState) -> Option<Result<(), CatalogError>> {
+    pub fn commit_outcome(&self, state: &ClusterState) -> Option<Result<(), Error>> {
         self.outcome(state).or_else(|| (!self.is_uncommitted(state)).then_some(Ok(())))
     }
 
@@ -89,7 +90,7 @@ impl AwaitedRequest {
     }
 
     /// Fails unless the state shows the effect of the operation, which has ended.
-    fn check_effect(&self, state: &ClusterState) -> Result<(), CatalogError> {
+    fn check_effect(&self, state: &ClusterState) -> Result<(), Error> {
         let (name, Some(planned)) = (self.name(), &self.planned) else { return Ok(()) };
         let Some(volume) = self.volume(state) else {
             return match self.operation().map(|operation| &operation.kind) {
@@ -112,11 +113,11 @@ impl AwaitedRequest {
         }
         let command = operation.kind.command();
         let message = format!("`shimai {command}` was undone, or a later command has changed {name} again");
-        Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next("timeline"))
+        Err(Error::of(ErrorKind::OutcomeUnknown, message).next("timeline"))
     }
 
     /// An undone creation leaves no volume, so only the timeline has the reason.
-    fn creation_failure(&self, state: &ClusterState) -> CatalogError {
+    fn creation_failure(&self, state: &ClusterState) -> Error {
         use StorageKind::{OperationUndone, VolumeCreated};
         let name = self.name();
         let mut events = state.timeline.after(self.last_event);

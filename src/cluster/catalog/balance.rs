@@ -10,10 +10,11 @@ use super::node_choice::best_for_balance;
 use super::placement::demands;
 use super::pool_moves::incomplete_copy;
 use super::{
-    Activity, CatalogError, Edit, HostMove, MemberState, NewCopy, NodeOffers, RequestRecord, Volume, holder, host_move,
-    is_online, member_state, plan_add_copy,
+    Activity, Edit, HostMove, MemberState, NewCopy, NodeOffers, RequestRecord, Volume, holder, host_move, is_online,
+    member_state, plan_add_copy,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The number of copies on each online node that takes new ones.
@@ -60,7 +61,7 @@ impl Balance {
         edit: &mut Edit<'_>,
         (name, old): (&str, &str),
         offers: &NodeOffers,
-    ) -> Result<NewCopy, CatalogError> {
+    ) -> Result<NewCopy, Error> {
         let volume = edit.state.catalog().volume(name)?;
         check_may_move(edit, name, volume, old)?;
         let node = best_for_balance(edit, (name, volume), old, &self.targets(volume, old), offers)?;
@@ -73,13 +74,13 @@ impl Balance {
 }
 
 /// Refuses the moves that would undo a choice of the operator, or leave the volume with fewer copies meanwhile.
-fn check_may_move(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Result<(), CatalogError> {
+fn check_may_move(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Result<(), Error> {
     let state = edit.state;
     check_site_is_known(state, name, old)?;
     if let Some(node) = incomplete_copy(state, name, volume) {
         let message =
             format!("the copy of {name} on {node} is not in sync; try again when it is connected and has resynced");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     let demands = demands(state, name, edit.now);
     let message = if holder(state, name).is_none() {
@@ -93,7 +94,7 @@ fn check_may_move(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Re
     } else {
         return Ok(());
     };
-    Err(CatalogError::of(ErrorKind::Refused, message).next(format!("volume show {name}")))
+    Err(Error::of(ErrorKind::Refused, message).next(format!("volume show {name}")))
 }
 
 /// How far the last move of a request for a balance is. Its object is that move's volume. `None` if the next one is due.

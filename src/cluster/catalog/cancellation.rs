@@ -3,9 +3,10 @@
 use super::advance::undo;
 use super::member_states::cancel_evacuation;
 use super::{
-    Activity, CatalogError, Edit, Goal, RequestRecord, delete_snapshot, end_request, is_leaving, plan_detach,
-    plan_remove_copy, request_outcome,
+    Activity, Edit, Goal, RequestRecord, delete_snapshot, end_request, is_leaving, plan_detach, plan_remove_copy,
+    request_outcome,
 };
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 const REASON: &str = "an operator has cancelled the operation";
@@ -14,14 +15,14 @@ const REASON: &str = "an operator has cancelled the operation";
 ///
 /// # Errors
 /// The change can only be completed. The message says what it waits for.
-pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(), CatalogError> {
+pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(), Error> {
     let (state, object) = (edit.state, record.object.as_deref().unwrap_or_default());
     if request_outcome(state, record).is_some() {
         return Ok(());
     }
     if matches!(record.goal, Goal::InPool | Goal::Balanced) {
         // The step that has begun is completed, which keeps the volume's copies.
-        end_request(edit, record.id, Err(CatalogError::of(ErrorKind::Failed, REASON)));
+        end_request(edit, record.id, Err(Error::of(ErrorKind::Failed, REASON)));
         return Ok(());
     }
     let Some(name) = &record.volume else {
@@ -42,15 +43,15 @@ pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(),
             let (command, activity) = (&record.command, Activity::of_request(state, record).text);
             let message =
                 format!("cannot cancel `shimai {command}`, because its change is committed; what remains: {activity}");
-            return Err(CatalogError::new(message).next(format!("why {name}")));
+            return Err(Error::new(message).next(format!("why {name}")));
         }
     }
-    end_request(edit, record.id, Err(CatalogError::of(ErrorKind::Failed, REASON)));
+    end_request(edit, record.id, Err(Error::of(ErrorKind::Failed, REASON)));
     Ok(())
 }
 
 /// Deletes a snapshot and the others of its group, some of which may be finished.
-fn cancel_snapshots(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<(), CatalogError> {
+fn cancel_snapshots(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<(), Error> {
     let snapshot = delete_snapshot(edit, volume, name)?;
     while let Some((other, _)) = super::group_members(&edit.catalog, &snapshot).pop() {
         delete_snapshot(edit, &other, name)?;

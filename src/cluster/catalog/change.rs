@@ -24,12 +24,13 @@ use super::size::checked_size;
 use super::tombstones::ROLLBACK_PREFIX;
 use super::users::{check_no_failed_stop, check_primary_can_stop};
 use super::{
-    Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
-    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, has_lost_disk, holder, is_asynchronous, is_filled,
-    is_in_sync, is_online, resources,
+    Catalog, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX, Source,
+    Stage, Volume, VolumeCopy, format_size, has_lost_disk, holder, is_asynchronous, is_filled, is_in_sync, is_online,
+    resources,
 };
 use crate::configuration::Configuration;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The first minor number for a copy that moves to a node where its own is taken. It is above those of new volumes.
@@ -39,13 +40,10 @@ const SPARE_MINOR_BASE: u32 = 11_000;
 ///
 /// # Errors
 /// The size is smaller, the volume is busy, resyncing or below its minimum, or a pool has no room.
-pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
+pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, Error> {
     let (size, volume) = (checked_size(size)?, idle_volume(edit, name)?);
     if size < volume.size {
-        return Err(CatalogError::usage(format!(
-            "{name} has {}, and a volume cannot shrink",
-            format_size(volume.size)
-        )));
+        return Err(Error::usage(format!("{name} has {}, and a volume cannot shrink", format_size(volume.size))));
     }
     check_formatted(name, &volume)?;
     if size == volume.size {
@@ -67,7 +65,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
         if !is_current(edit.state, name, node) {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when it is connected and has resynced");
-            return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
+            return Err(Error::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
         if let Some(pool) = &copy.disk.pool {
             check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(size - volume.size))?;
@@ -82,7 +80,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     }
     if holder(edit.state, name).is_none() {
         let message = format!("{name} has no Primary, and a volume grows only while it is served");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     begin(edit, name, operation).map(Some)
 }
@@ -105,7 +103,7 @@ pub fn plan_rollback(
     name: &str,
     snapshot: &str,
     offers: &NodeOffers,
-) -> Result<(u64, String), CatalogError> {
+) -> Result<(u64, String), Error> {
     let source = finished_snapshot(&edit.catalog, name, snapshot)?.clone();
     super::cancel_scheduled_snapshot(edit, name);
     let volume = idle_volume(edit, name)?;
@@ -116,7 +114,7 @@ pub fn plan_rollback(
         let message = format!(
             "a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one"
         );
-        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {name}")));
+        return Err(Error::of(ErrorKind::NoSpace, message).next(format!("snapshot list {name}")));
     }
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix(ROLLBACK_PREFIX)?.parse::<u32>().ok()).max();
     let saved_as = format!("{ROLLBACK_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1);
@@ -158,36 +156,36 @@ pub fn plan_replace(
     node: &str,
     pool: &str,
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     let (state, volume) = (edit.state, idle_volume(edit, name)?);
     check_node(state, node)?;
     if volume.is_multi_copy && !volume.copies.contains_key(node) {
         let message = format!("{node} has no copy of {name}; to move a copy there, replace that copy");
-        return Err(CatalogError::usage(message).next(StorageAction::ReplaceCopy { volume: name, old: "OLD", node }));
+        return Err(Error::usage(message).next(StorageAction::ReplaceCopy { volume: name, old: "OLD", node }));
     }
     let Some((old_node, copy)) = replaced_copy(state, &volume, node) else {
         let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let message = format!(
             "{node} has no copy of {name}, and can only take over from a node that has left the cluster; the copies are on {nodes}"
         );
-        return Err(CatalogError::usage(message).next(format!("volume show {name}")));
+        return Err(Error::usage(message).next(format!("volume show {name}")));
     };
     if !volume.copies.keys().any(|other| other != old_node && is_in_sync(state, name, other) && is_online(state, other))
     {
         let message = format!("cannot replace the disk of {name} on {node}: no other copy is online and in sync");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     if old_node == node && !Holding::of_volume(state, name, &volume).can_serve_without(node) {
         let message = format!(
             "cannot replace the disk of {name} on {node}: the other copy must be running and UpToDate; start it, or wait for its resync"
         );
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     if !Holding::of_volume(state, name, &volume).can_spare(node) {
         let message = format!(
             "cannot replace the disk of {name} on {node}: without it, fewer copies than the minimum are in sync"
         );
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     check_managed(edit, name, &volume)?;
     check_pool(&edit.catalog, pool)?;
@@ -214,7 +212,7 @@ pub(super) fn plan_pair_move(
     old: &str,
     (node, progress): (&str, Progress),
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     // Only a host exports its snapshots, and their transfer begins after the move. A failed copy moves all the same, because
     // no resync would end the refusal, and the volume would keep a single copy.
     if let Some(snapshot) = attached_snapshot_only_on(edit.state, name, old)
@@ -223,7 +221,7 @@ pub(super) fn plan_pair_move(
         let message = format!(
             "cannot move the copy of {name} from {old} until it is in sync, because only {old} has the attached snapshot {snapshot}; wait for the resync, or detach that snapshot"
         );
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {name}")));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("volume show {name}")));
     }
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
     let keeps_serving = holder(edit.state, name).filter(|it| offers.get(*it).is_some_and(|it| it.can_change_peer));
@@ -273,7 +271,7 @@ pub(super) fn refill_missing_disk(edit: &mut Edit<'_>, name: &str, node: &str) {
 ///
 /// # Errors
 /// A cluster resource or a clone needs the volume, or it cannot be stopped.
-pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result<Option<u64>, CatalogError> {
+pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result<Option<u64>, Error> {
     let volume = edit.catalog.volume(name)?.clone();
     if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind == OperationKind::Delete { keeps_disks }) {
         return Ok(Some(operation.id));
@@ -282,7 +280,7 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     super::forwarded_attachments::check_no_reader(name, &volume, |it| it.snapshot().is_some())?;
     if let Some(clone) = volume.snapshots.values().filter_map(|it| edit.catalog.reader_of(it)).find(|it| *it != name) {
         let message = format!("cannot delete {name}: its clone {clone} is still being built");
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {clone}")));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("volume show {clone}")));
     }
     let nodes =
         volume.operation.iter().flat_map(|it| it.nodes.keys()).map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -300,11 +298,11 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     Ok(Some(id))
 }
 
-pub(super) fn check_no_foreign_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_no_foreign_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), Error> {
     let users = resources::foreign_users(&edit.configuration(), name, volume);
     if !users.is_empty() {
         let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
     }
     Ok(())
 }
@@ -313,7 +311,7 @@ pub(super) fn check_no_foreign_users(edit: &Edit<'_>, name: &str, volume: &Volum
 ///
 /// # Errors
 /// The name is taken or not allowed, the pool does not exist, a node is offline, or a disk belongs to another volume.
-pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> Result<(), CatalogError> {
+pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> Result<(), Error> {
     check_unused_name(&edit.catalog, name)?;
     check_pool(&edit.catalog, &volume.pool)?;
     for (node, copy) in &mut volume.copies {
@@ -326,7 +324,7 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
         {
             let owner = &disk.volume;
             let message = format!("cannot adopt {name}: its disk {path} on {node} belongs to the volume {owner}");
-            return Err(CatalogError::new(message).next(format!("volume show {owner}")));
+            return Err(Error::new(message).next(format!("volume show {owner}")));
         }
         copy.member = edit.state.members.get(node).map_or(0, |member| member.number);
         (copy.disk.id, copy.disk.volume, copy.disk.pool) = (DiskId(edit.random()), name.into(), None);
@@ -353,7 +351,7 @@ pub(super) fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &Volu
     }
 }
 
-pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
+pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, Error> {
     let stops_on = |node: &str| {
         operation.kind != OperationKind::Grow && !operation.is_in_place && operation.nodes.contains_key(node)
     };
@@ -368,26 +366,26 @@ pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Re
 }
 
 /// A copy of the record of a volume that has no operation and no unfinished snapshot.
-pub(super) fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
+pub(super) fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, Error> {
     let volume = edit.catalog.volume(name)?;
     match &volume.operation {
-        Some(operation) => Err(CatalogError::busy(name, operation.kind.command())),
+        Some(operation) => Err(Error::busy(name, operation.kind.command())),
         None => check_snapshots_are_finished(name, volume).map(|()| volume.clone()),
     }
 }
 
-fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_formatted(name: &str, volume: &Volume) -> Result<(), Error> {
     match volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted) {
-        true => Err(CatalogError::of(ErrorKind::Busy, format!("the file system of {name} has not been created yet"))
+        true => Err(Error::of(ErrorKind::Busy, format!("the file system of {name} has not been created yet"))
             .next(format!("why {name}"))),
         false => Ok(()),
     }
 }
 
-pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), Error> {
     match is_online(edit.state, node) {
         true => Ok(()),
-        false => Err(CatalogError::of(
+        false => Err(Error::of(
             ErrorKind::Unavailable,
             format!("{node} has a copy of {name} and is offline; start it first"),
         )
@@ -395,7 +393,7 @@ pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> R
     }
 }
 
-pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), Error> {
     let configuration = edit.configuration();
     check_managed_in(&configuration, name, volume)?;
     // An evacuation checks every volume, so the scheduler runs only if it can find something.
@@ -406,7 +404,7 @@ pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Res
     super::placement::check_no_obstacle(edit.state, name, edit.now, |obstacle| !obstacle.is_blocked)
 }
 
-pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume: &Volume) -> Result<(), Error> {
     if resources::is_managed(configuration, name, volume) {
         return Ok(());
     }
@@ -415,15 +413,15 @@ pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume
         let message = format!(
             "the cluster cannot stop {name} while {node} is in maintenance; run `shimai node unmaintenance {node}`"
         );
-        return Err(CatalogError::new(message));
+        return Err(Error::new(message));
     }
     let own = resources::own_services(configuration, name, volume);
     if let Some(service) = own.iter().find_map(|id| crate::configuration::tree::frozen_root(configuration, id)) {
         let message = format!(
             "the cluster cannot stop {name} while {service} is frozen; run `shimai service unfreeze {service}`"
         );
-        return Err(CatalogError::new(message));
+        return Err(Error::new(message));
     }
     let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");
-    Err(CatalogError::new(message).next("status"))
+    Err(Error::new(message).next("status"))
 }

@@ -15,10 +15,11 @@ use super::member_states::check_stores;
 use super::node_choice::{best_replacement, diskless_objection};
 use super::placement::check_new_copy_may_run;
 use super::{
-    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SnapshotState, Source,
-    Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
+    Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SnapshotState, Source, Stage, Volume,
+    check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::error_kind::ErrorKind;
 
@@ -32,20 +33,15 @@ pub fn copy_pool<'a>(volume: &'a Volume, replaces: Option<&str>) -> &'a str {
 ///
 /// # Errors
 /// The node cannot take the copy, a limit would be exceeded, the volume is busy, or a two-copy volume is resyncing.
-pub fn plan_add_copy(
-    edit: &mut Edit<'_>,
-    name: &str,
-    request: &NewCopy,
-    offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+pub fn plan_add_copy(edit: &mut Edit<'_>, name: &str, request: &NewCopy, offers: &NodeOffers) -> Result<u64, Error> {
     let (state, volume, node) = (edit.state, volume_for_new_host(edit, name, request)?, request.node.as_str());
     check_node(state, node)?;
     if volume.diskless_hosts.contains_key(node) && !request.is_diskless {
-        let CatalogError { message, next, .. } = diskless_objection(state, name, node);
-        return Err(CatalogError { next, ..CatalogError::of(ErrorKind::Exists, message) });
+        let Error { message, advice, .. } = diskless_objection(state, name, node);
+        return Err(Error::of(ErrorKind::Exists, message).with_advice(advice));
     }
     if volume.host(node).is_some() {
-        return Err(CatalogError::of(ErrorKind::Exists, format!("{node} is a host of {name} already")).next(show(name)));
+        return Err(Error::of(ErrorKind::Exists, format!("{node} is a host of {name} already")).next(show(name)));
     }
     check_schedulable(state, &edit.configuration(), node)?;
     let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
@@ -99,7 +95,7 @@ pub fn plan_add_copy(
 }
 
 /// A copy of the record of a volume that can get the host now.
-pub(super) fn volume_for_new_host(edit: &Edit<'_>, name: &str, request: &NewCopy) -> Result<Volume, CatalogError> {
+pub(super) fn volume_for_new_host(edit: &Edit<'_>, name: &str, request: &NewCopy) -> Result<Volume, Error> {
     let volume = edit.catalog.volume(name)?;
     // Copying a snapshot can take hours, and a failover to a node without a copy must not wait for that.
     let are_captured = volume.snapshots.values().all(|snapshot| snapshot.state == SnapshotState::Taken);
@@ -117,37 +113,37 @@ fn plan_move_of_lost_copy(
     old: &str,
     (node, progress): (&str, Progress),
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     if !Holding::of_volume(edit.state, name, volume).can_serve_without(old) {
         let message = format!("cannot replace the copy of {name} on {old}: no other copy is running and UpToDate");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     let node_id = volume.copies.get(old).map_or(0, |copy| copy.node_id);
     plan_pair_move(edit, name, volume, old, (node, Progress { node_id, ..progress }), offers)
 }
 
 /// Adds the host that `progress` describes to a set, and checks the limits.
-pub(super) fn add_host(set: &mut CopySet, node: &str, progress: &Progress) -> Result<(), CatalogError> {
+pub(super) fn add_host(set: &mut CopySet, node: &str, progress: &Progress) -> Result<(), Error> {
     set.hosts.insert(node.into(), new_host(progress.node_id, progress.site, progress.new_disk.is_none()));
     if let Some(old) = progress.replaces.as_ref().and_then(|old| set.hosts.get_mut(old)) {
         old.replaced_by = Some(node.into());
     }
-    set.check().map_err(CatalogError::usage)
+    set.check().map_err(Error::usage)
 }
 
-fn cannot_add(name: &str, node: &str, why: &str) -> CatalogError {
-    CatalogError::usage(format!("cannot add {node} to {name}: {why}")).next(show(name))
+fn cannot_add(name: &str, node: &str, why: &str) -> Error {
+    Error::usage(format!("cannot add {node} to {name}: {why}")).next(show(name))
 }
 
 fn show(name: &str) -> String {
     format!("volume show {name}")
 }
 
-fn no_host(name: &str, node: &str) -> CatalogError {
-    CatalogError::of(ErrorKind::NotFound, format!("{name} has no copy on {node:?}")).next(show(name))
+fn no_host(name: &str, node: &str) -> Error {
+    Error::of(ErrorKind::NotFound, format!("{name} has no copy on {node:?}")).next(show(name))
 }
 
-fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, CatalogError> {
+fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, Error> {
     match request.replaces.as_ref().or(request.site_of.as_ref()) {
         Some(host) => set.site_of(host).ok_or_else(|| no_host(name, host)),
         None if request.is_asynchronous => {
@@ -157,7 +153,7 @@ fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, Catal
     }
 }
 
-fn check_replaceable(name: &str, volume: &Volume, set: &CopySet, old: &str) -> Result<(), CatalogError> {
+fn check_replaceable(name: &str, volume: &Volume, set: &CopySet, old: &str) -> Result<(), Error> {
     if !volume.copies.contains_key(old) || set.hosts.get(old).is_some_and(|host| host.is_leaving) {
         return Err(no_host(name, old));
     }
@@ -165,7 +161,7 @@ fn check_replaceable(name: &str, volume: &Volume, set: &CopySet, old: &str) -> R
         let message = format!(
             "the copy of {name} on {other} is being replaced by one on {new}; wait for that, or cancel it with `shimai volume remove-copy {name} {new}`"
         );
-        return Err(CatalogError::new(message).next(show(name)));
+        return Err(Error::new(message).next(show(name)));
     }
     Ok(())
 }
@@ -176,30 +172,25 @@ pub(super) fn will_leave(state: &ClusterState, name: &str, node: &str) -> bool {
     host.is_some_and(|host| host.is_leaving || host.replaced_by.is_some())
 }
 
-pub(super) fn check_no_copy_leaves(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_no_copy_leaves(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), Error> {
     let Some(node) = volume.copies.keys().find(|node| will_leave(state, name, node)) else { return Ok(()) };
     let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");
-    Err(CatalogError::of(ErrorKind::Busy, message).next(show(name)))
+    Err(Error::of(ErrorKind::Busy, message).next(show(name)))
 }
 
-fn check_pair_protocol(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_pair_protocol(name: &str, volume: &Volume) -> Result<(), Error> {
     match volume.options.get("net.protocol").filter(|protocol| !protocol.eq_ignore_ascii_case("C")) {
         Some(protocol) => {
             let message =
                 format!("{name} uses protocol {protocol}, but a volume with more than two hosts needs protocol C");
-            Err(CatalogError::new(message).next(format!("volume set {name} protocol=C")))
+            Err(Error::new(message).next(format!("volume set {name} protocol=C")))
         }
         None => Ok(()),
     }
 }
 
 /// Adds the copies that stop for a change of the rules, and checks that they will be equal then. A pair may lack one.
-fn plan_change_of_rules(
-    edit: &Edit<'_>,
-    name: &str,
-    volume: &Volume,
-    operation: &mut Operation,
-) -> Result<(), CatalogError> {
+fn plan_change_of_rules(edit: &Edit<'_>, name: &str, volume: &Volume, operation: &mut Operation) -> Result<(), Error> {
     let good = Holding::of_volume(edit.state, name, volume).good_nodes();
     for node in volume.copies.keys() {
         if !volume.is_multi_copy && (!is_online(edit.state, node) || volume.is_unprepared(node)) {
@@ -210,7 +201,7 @@ fn plan_change_of_rules(
         if !good.contains(&node.as_str()) || volume.needs_resize {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when it is connected and has resynced");
-            return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
+            return Err(Error::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
         operation.nodes.extend(prepared([node]));
     }
@@ -222,10 +213,10 @@ fn plan_change_of_rules(
 ///
 /// # Errors
 /// The volume has several sites.
-pub fn check_site_is_known(state: &ClusterState, name: &str, old: &str) -> Result<(), CatalogError> {
+pub fn check_site_is_known(state: &ClusterState, name: &str, old: &str) -> Result<(), Error> {
     if copy_set(state, name).is_some_and(|set| set.hosts.values().any(|host| host.site != set.site)) {
         let message = format!("{name} has several sites, so the cluster cannot choose a node for the copy on {old}");
-        return Err(CatalogError::new(message).next(StorageAction::ReplaceCopy { volume: name, old, node: "NODE" }));
+        return Err(Error::new(message).next(StorageAction::ReplaceCopy { volume: name, old, node: "NODE" }));
     }
     Ok(())
 }
@@ -234,24 +225,19 @@ pub fn check_site_is_known(state: &ClusterState, name: &str, old: &str) -> Resul
 ///
 /// # Errors
 /// No node can take the copy, or the volume has several sites.
-pub fn choose_replacement(
-    edit: &Edit<'_>,
-    name: &str,
-    old: &str,
-    offers: &NodeOffers,
-) -> Result<NewCopy, CatalogError> {
+pub fn choose_replacement(edit: &Edit<'_>, name: &str, old: &str, offers: &NodeOffers) -> Result<NewCopy, Error> {
     check_site_is_known(edit.state, name, old)?;
     let volume = edit.catalog.volume(name)?;
     let (node, mut objections) = best_replacement(edit, name, volume, old, offers);
     let Some(node) = node else {
         // The health shows the message without `next`.
-        if objections.iter().all(|it| it.next.is_none()) {
-            objections.push(CatalogError::new("to add a node, begin with `shimai cluster token`"));
+        if objections.iter().all(|it| it.advice.is_none()) {
+            objections.push(Error::new("to add a node, begin with `shimai cluster token`"));
         }
         let reasons: String = objections.iter().flat_map(|it| ["\n", it.message.as_str()]).collect();
         let message = format!("no other node can take the copy of {name} on {old}");
-        let next = objections.iter().find_map(|it| it.next.clone());
-        return Err(CatalogError::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
+        let next = objections.iter().find_map(|it| it.advice.clone());
+        return Err(Error::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
     };
     Ok(NewCopy { node, replaces: Some(old.into()), ..NewCopy::default() })
 }
@@ -261,7 +247,7 @@ pub fn choose_replacement(
 ///
 /// # Errors
 /// The node is no host, too few copies would remain, or the volume is busy.
-pub fn plan_remove_copy(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+pub fn plan_remove_copy(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<(), Error> {
     let state = edit.state;
     let mut set = match copy_set(state, name) {
         Some(set) if set.hosts.get(node).is_some_and(|host| host.is_leaving) => return Ok(()),
@@ -288,12 +274,12 @@ fn check_enough_remain(
     volume: &Volume,
     set: &CopySet,
     node: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let Some(site) = set.site_of(node).filter(|_| set.has_copy(node)) else { return Ok(()) };
     let staying = || set.hosts.iter().filter(|(_, host)| !host.is_leaving && host.replaced_by.is_none());
     let in_site = |is_diskless| staying().filter(move |(_, it)| it.site == site && it.is_diskless == is_diskless);
     let (copies, diskless) = (in_site(false).count(), in_site(true).count());
-    let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
+    let refuse = |message: String, next: String| Err(Error::new(message).next(next));
     // A blank copy cannot stand in for one that has the data.
     let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
     // A volume with one copy must be able to give up a second one that was never filled, and a replacement that is lost.
@@ -347,12 +333,12 @@ fn check_enough_remain(
 ///
 /// # Errors
 /// The node is no host, its site has too few usable copies or is banned, or the volume is busy.
-pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8, CatalogError> {
+pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8, Error> {
     let (state, volume) = (edit.state, idle_volume(edit, name)?);
     let Some(mut set) = copy_set(state, name).filter(|set| set.hosts.values().any(|it| it.site != set.site)).cloned()
     else {
         let message = format!("{name} has only one site; give it an asynchronous copy first");
-        return Err(CatalogError::usage(message).next(StorageAction::AddCopy {
+        return Err(Error::usage(message).next(StorageAction::AddCopy {
             volume: name,
             node: "NODE",
             is_asynchronous: true,
@@ -370,7 +356,7 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
         let message = format!(
             "cannot move {name} to the site of {node}: {needed} copies there must be online and filled, but only {usable} are"
         );
-        return Err(CatalogError::new(message).next(show(name)));
+        return Err(Error::new(message).next(show(name)));
     }
     check_site_is_allowed(state, name, node, edit.now)?;
     check_managed(edit, name, &volume)?;
@@ -384,14 +370,14 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
 ///
 /// # Errors
 /// The volume has other hosts than two synchronous copies that are in sync, or is busy.
-pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError> {
+pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, Error> {
     let volume = idle_volume(edit, name)?;
     let Some(set) = copy_set(edit.state, name) else {
-        return Err(CatalogError::usage(format!("{name} follows the two-copy rules already")));
+        return Err(Error::usage(format!("{name} follows the two-copy rules already")));
     };
     if set.hosts.len() != 2 || volume.copies.len() != 2 || set.hosts.values().any(|host| host.site != set.site) {
         let message = format!("cannot convert {name}: it must have two synchronous copies, and no other host");
-        return Err(CatalogError::usage(message).next(show(name)));
+        return Err(Error::usage(message).next(show(name)));
     }
     // A pair has no copy set, which is the only record of a removal.
     check_no_copy_leaves(edit.state, name, &volume)?;
@@ -402,7 +388,7 @@ pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError
 ///
 /// # Errors
 /// The volume is busy or resyncing, has no good copy online, or does not use protocol C.
-pub fn plan_convert_to_multi_copy(edit: &mut Edit<'_>, name: &str) -> Result<Option<u64>, CatalogError> {
+pub fn plan_convert_to_multi_copy(edit: &mut Edit<'_>, name: &str) -> Result<Option<u64>, Error> {
     let volume = idle_volume(edit, name)?;
     if volume.is_multi_copy {
         return Ok(None);
@@ -411,7 +397,7 @@ pub fn plan_convert_to_multi_copy(edit: &mut Edit<'_>, name: &str) -> Result<Opt
     begin_conversion(edit, name, &volume).map(Some)
 }
 
-fn begin_conversion(edit: &mut Edit<'_>, name: &str, volume: &Volume) -> Result<u64, CatalogError> {
+fn begin_conversion(edit: &mut Edit<'_>, name: &str, volume: &Volume) -> Result<u64, Error> {
     let mut operation = new_operation(edit, OperationKind::Convert, volume.size);
     plan_change_of_rules(edit, name, volume, &mut operation)?;
     check_managed(edit, name, volume)?;

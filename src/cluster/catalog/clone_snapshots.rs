@@ -2,11 +2,9 @@
 //!
 //! The daemon that creates the clone deletes the snapshot afterwards. The leader does so if that daemon is gone.
 
-use super::{
-    Catalog, CatalogError, Edit, PendingClone, Snapshot, check_unused_name, delete_snapshot, is_online,
-    request_snapshot,
-};
+use super::{Catalog, Edit, PendingClone, Snapshot, check_unused_name, delete_snapshot, is_online, request_snapshot};
 use crate::state::{ClusterState, MemberKind};
+use shimai_model::Error;
 
 /// Requests the snapshot of `source` from which `node` creates the volume `clone`. Returns its name and its id.
 ///
@@ -17,10 +15,10 @@ pub fn request_clone_snapshot(
     source: &str,
     clone: &str,
     node: &str,
-) -> Result<(String, u64), CatalogError> {
+) -> Result<(String, u64), Error> {
     check_unused_name(&edit.catalog, clone)?;
     if clone_snapshots(&edit.catalog).any(|(.., pending)| pending.name == clone) {
-        return Err(CatalogError { is_transient: true, ..CatalogError::busy(source, "volume clone") });
+        return Err(Error::busy(source, "volume clone").transient());
     }
     let name = format!("clone-{:016x}", edit.random());
     let id = request_snapshot(edit, source, &name, false)?;

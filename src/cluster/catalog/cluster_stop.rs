@@ -7,7 +7,7 @@ use std::slice::from_ref;
 
 use super::forwarded_attachments::check_no_reader;
 use super::resources::has_flag;
-use super::{CatalogError, Edit, check_not_attached, holder, is_online};
+use super::{Edit, check_not_attached, holder, is_online};
 use crate::configuration::{Configuration, Role, ServiceKind, tree};
 use crate::scheduler::effective;
 use crate::scheduler::planned_stop::stoppable_services;
@@ -15,12 +15,13 @@ use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::{ClusterState, MemberKind};
 use crate::status::is_active;
 use crate::status::plan::Plan;
+use shimai_model::Error;
 
 /// Begins or ends the stop of all services, and returns whether that is a change.
 ///
 /// # Errors
 /// A volume is attached, so the cluster cannot stop its users.
-pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool, CatalogError> {
+pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool, Error> {
     let state = edit.state;
     edit.catalog.stopped_daemons.clear();
     if is_stopped {
@@ -37,9 +38,9 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
 }
 
 /// Refuses a change that needs a Primary while the cluster is stopped.
-pub(super) fn check_not_stopped(state: &ClusterState) -> Result<(), CatalogError> {
+pub(super) fn check_not_stopped(state: &ClusterState) -> Result<(), Error> {
     if is_cluster_stopped(state) {
-        return Err(CatalogError::new("the cluster is stopped").next("cluster start --all"));
+        return Err(Error::new("the cluster is stopped").next("cluster start --all"));
     }
     Ok(())
 }

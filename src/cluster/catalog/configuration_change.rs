@@ -2,11 +2,12 @@
 
 use super::promises::Consent;
 use super::users::may_run;
-use super::{CatalogError, Edit, keep_hosts_running};
+use super::{Edit, keep_hosts_running};
 use crate::commands::{self, ConfigurationChange, limits};
 use crate::configuration::{Configuration, Role, health_alert};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// Completes `change` with what no operator should have to repeat, and puts it into the edit. The records of the volumes follow
@@ -20,13 +21,13 @@ pub fn plan_configuration(
     consent: Consent,
     by: &str,
     description: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let state = edit.state;
     let before = effective::written(state);
     keep_hosts_running(state.catalog(), change);
     keep_services_started(state, &before, change);
     commands::safety::keep_dependencies(&before, change, consent >= Consent::Forced);
-    let exceeded = |limit: &dyn ToString| CatalogError::of(ErrorKind::NoSpace, limit.to_string());
+    let exceeded = |limit: &dyn ToString| Error::of(ErrorKind::NoSpace, limit.to_string());
     limits::check_change(state.configuration(), &change.configuration).map_err(|limit| exceeded(&limit))?;
     let is_same = state.revision() > 0 && commands::is_same_configuration(&before, &change.configuration);
     if is_same && change.reports.is_empty() {

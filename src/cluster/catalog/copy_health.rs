@@ -2,11 +2,10 @@
 //!
 //! Not here: what follows from that for the volume (`holding`).
 
-use super::{
-    CatalogError, Identity, Volume, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service,
-};
+use super::{Identity, Volume, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
+use shimai_model::Error;
 use shimai_model::state::DiskState;
 
 /// Whether the disk on a node is known not to be UpToDate, or may be missing because the node has joined again.
@@ -75,14 +74,14 @@ impl Volume {
 }
 
 /// Refuses an operation that stops or relies on a copy whose open file was removed.
-pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) -> Result<(), Error> {
     if has_lost_file(state, name, node) { Err(lost_file_error(state, name, node)) } else { Ok(()) }
 }
 
-pub(super) fn lost_file_error(state: &ClusterState, name: &str, node: &str) -> CatalogError {
+pub(super) fn lost_file_error(state: &ClusterState, name: &str, node: &str) -> Error {
     let message =
         format!("the disk file of {name} on {node} was removed or replaced; move it back, or replace that disk first");
-    CatalogError::new(message).next(match state.catalog().volumes.get(name) {
+    Error::new(message).next(match state.catalog().volumes.get(name) {
         Some(volume) if volume.copies.len() == 1 => format!("volume add-copy {name} NODE"),
         _ => format!("volume replace-disk {name} {node}"),
     })

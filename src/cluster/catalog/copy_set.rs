@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CatalogError, Edit, GrantChange, Volume, VolumeCopy, is_in_sync};
+use super::{Edit, GrantChange, Volume, VolumeCopy, is_in_sync};
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::copies::{CopyHost, CopySet};
 
 /// The keys of [`Volume::options`] that set the minimum.
@@ -71,11 +72,11 @@ pub(super) fn configured_minimum(volume: &Volume, copies: usize, diskless: usize
 ///
 /// # Errors
 /// The options need more copies than any site has.
-pub fn check_quorum_options(name: &str, volume: &Volume, sites: &[(usize, usize)]) -> Result<(), CatalogError> {
+pub fn check_quorum_options(name: &str, volume: &Volume, sites: &[(usize, usize)]) -> Result<(), Error> {
     let excess =
         |&(copies, diskless): &(usize, usize)| configured_minimum(volume, copies, diskless).filter(|it| *it > copies);
     match sites.iter().map(excess).min().flatten() {
-        Some(wanted) => Err(CatalogError::usage(format!(
+        Some(wanted) => Err(Error::usage(format!(
             "the quorum options need {wanted} synchronous copies for a write, and {name} has fewer; choose a lower number"
         ))),
         None => Ok(()),

@@ -7,17 +7,18 @@ use super::member_states::check_stays;
 use super::node_choice::{choose_nodes, may_get_late_copy};
 use super::size::checked_size;
 use super::{
-    Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage,
-    Progress, Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size,
-    is_multi_copy_option, is_online, resources,
+    Catalog, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage, Progress, Snapshot,
+    SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size, is_multi_copy_option, is_online,
+    resources,
 };
 use crate::address::parameters::VipParameters;
 use crate::configuration::Configuration;
 use crate::scheduler::volume_users;
 use crate::state::{ClusterState, MemberKind};
+use shimai_model::Error;
 use shimai_model::copies::COPIES_MAX;
 use shimai_model::error_kind::ErrorKind;
-use shimai_model::names;
+use shimai_model::lookup::Object;
 
 /// The number of copies of a volume without `--copies`.
 pub(super) const PAIR: usize = 2;
@@ -48,9 +49,9 @@ pub struct NodeOffer {
     /// The state of the pool there.
     pub usage: PoolUsage,
     /// Why the node cannot take the disk at all.
-    pub objection: Option<CatalogError>,
+    pub objection: Option<Error>,
     /// Why the node could not run a copy, even if the pool has room for it.
-    pub lack_of_memory: Option<CatalogError>,
+    pub lack_of_memory: Option<Error>,
     /// Whether the node's `.res` files define a resource with the volume's name.
     pub is_in_files: bool,
     /// Whether the node has confirmed that a pair which runs there can take another peer.
@@ -85,7 +86,7 @@ pub enum Origin<'a> {
 ///
 /// # Errors
 /// The request is invalid, or conflicts with an existing volume or cluster resource.
-pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>) -> Result<Volume, CatalogError> {
+pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>) -> Result<Volume, Error> {
     let (catalog, name) = (&edit.catalog, &request.name);
     check_unused_name(catalog, name)?;
     let (mut volume, source) = match origin {
@@ -127,7 +128,7 @@ pub fn plan_create(
     origin: Origin<'_>,
     mut volume: Volume,
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     let name = &request.name;
     check_not_in_files(name, offers)?;
     let snapshot = match origin {
@@ -168,21 +169,19 @@ pub fn plan_create(
     Ok(id)
 }
 
-fn clone_size(request: &NewVolume, snapshot: &Snapshot) -> Result<u64, CatalogError> {
+fn clone_size(request: &NewVolume, snapshot: &Snapshot) -> Result<u64, Error> {
     let size = request.clone_size.map_or(Ok(snapshot.size), checked_size)?;
     if size < snapshot.size {
         let least = format_size(snapshot.size);
-        return Err(CatalogError::usage(format!("the snapshot has {least}, and its clone cannot be smaller")));
+        return Err(Error::usage(format!("the snapshot has {least}, and its clone cannot be smaller")));
     }
     Ok(size)
 }
 
 /// The source for a clone none of whose nodes has the snapshot.
-fn remote_source(state: &ClusterState, snapshot: &Snapshot) -> Result<Source, CatalogError> {
+fn remote_source(state: &ClusterState, snapshot: &Snapshot) -> Result<Source, Error> {
     let Some((_, part)) = snapshot.parts.iter().find(|(node, _)| is_online(state, node)) else {
-        return Err(
-            CatalogError::of(ErrorKind::Unavailable, "no node that has the snapshot is online").next("snapshot list")
-        );
+        return Err(Error::of(ErrorKind::Unavailable, "no node that has the snapshot is online").next("snapshot list"));
     };
     Ok(Source::RemoteSnapshot { disk: part.disk.clone(), bytes: snapshot.size })
 }
@@ -197,81 +196,69 @@ pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64)
 ///
 /// # Errors
 /// The name is invalid or taken, or there are too many volumes.
-pub fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
+pub fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), Error> {
     check_name_is_free(catalog, name)?;
     if catalog.volumes.len() >= VOLUMES_MAX {
         let message = format!("cannot add {name}: the cluster has {VOLUMES_MAX} volumes, which is the limit");
-        return Err(CatalogError::of(ErrorKind::NoSpace, message).next("volume list"));
+        return Err(Error::of(ErrorKind::NoSpace, message).next("volume list"));
     }
     Ok(())
 }
 
-pub(super) fn check_name_is_free(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
+pub(super) fn check_name_is_free(catalog: &Catalog, name: &str) -> Result<(), Error> {
     check_name("volume", name)?;
     super::kept_snapshots::check_has_data(catalog, name).map_err(|error| error.with_kind(ErrorKind::Conflict))?;
     if catalog.volumes.contains_key(name) {
-        return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))
+        return Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already"))
             .next(format!("volume show {name}")));
     }
     Ok(())
 }
 
-pub(super) fn check_not_in_files(name: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+pub(super) fn check_not_in_files(name: &str, offers: &NodeOffers) -> Result<(), Error> {
     let Some((node, _)) = offers.iter().find(|(_, offer)| offer.is_in_files) else { return Ok(()) };
     let message = format!("a .res file on {node} defines {name} already; choose another name, or adopt that resource");
-    Err(CatalogError::new(message).with_kind(ErrorKind::Conflict).next(format!("volume adopt {name}")))
+    Err(Error::new(message).with_kind(ErrorKind::Conflict).next(format!("volume adopt {name}")))
 }
 
-pub(super) fn check_pool(catalog: &Catalog, pool: &str) -> Result<(), CatalogError> {
+pub(super) fn check_pool(catalog: &Catalog, pool: &str) -> Result<(), Error> {
     if catalog.pool_kind(pool).is_some() {
         return Ok(());
     }
-    let message = match names::nearest(pool, catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL])) {
-        Some(nearest) => format!("there is no pool {pool:?}; did you mean {nearest}?"),
-        None => format!("there is no pool {pool:?}"),
-    };
-    Err(CatalogError::of(ErrorKind::NotFound, message).next("pool list"))
+    Err(Object::Pool.unknown(pool, catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL])))
 }
 
 /// Checks that a name belongs to a member that can have disks, and that this node is online.
-pub(super) fn check_node(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
-    let error = match state.members.get(node) {
-        None => CatalogError::of(ErrorKind::NotFound, format!("there is no node {node:?} in this cluster")),
-        Some(member) if member.kind == MemberKind::Arbiter => {
-            CatalogError::usage(format!("{node} is an arbiter, which has no disks"))
-        }
-        Some(_) if !is_online(state, node) => CatalogError::of(ErrorKind::Unavailable, format!("{node} is offline")),
-        Some(_) => return Ok(()),
+pub(super) fn check_node(state: &ClusterState, node: &str) -> Result<(), Error> {
+    let error = match Object::Node.find(&state.members, node)?.kind {
+        MemberKind::Arbiter => Error::usage(format!("{node} is an arbiter, which has no disks")),
+        _ if !is_online(state, node) => Error::of(ErrorKind::Unavailable, format!("{node} is offline")),
+        _ => return Ok(()),
     };
     Err(error.next("node list"))
 }
 
-pub(super) fn check_pool_on(catalog: &Catalog, pool: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_pool_on(catalog: &Catalog, pool: &str, node: &str) -> Result<(), Error> {
     match catalog.has_pool_on(pool, node) {
         true => Ok(()),
-        false => Err(CatalogError::usage(format!("the pool {pool} does not include {node}")).next("pool list")),
+        false => Err(Error::usage(format!("the pool {pool} does not include {node}")).next("pool list")),
     }
 }
 
-pub(super) fn finished_snapshot<'a>(
-    catalog: &'a Catalog,
-    volume: &str,
-    name: &str,
-) -> Result<&'a Snapshot, CatalogError> {
+pub(super) fn finished_snapshot<'a>(catalog: &'a Catalog, volume: &str, name: &str) -> Result<&'a Snapshot, Error> {
     let record = catalog.volume(volume)?;
     let error = match record.snapshots.get(name) {
-        None => CatalogError::no_snapshot(volume, name),
+        None => return Err(Object::Snapshot(volume).unknown(name, record.snapshots.keys())),
         Some(_) if record.operation.as_ref().is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. })) => {
-            CatalogError::of(ErrorKind::Busy, format!("the volume {volume} is being deleted"))
+            Error::of(ErrorKind::Busy, format!("the volume {volume} is being deleted"))
         }
         Some(snapshot) if snapshot.is_lost() => {
-            CatalogError::new(format!("the snapshot {volume}@{name} is lost: no member has its disk"))
+            Error::new(format!("the snapshot {volume}@{name} is lost: no member has its disk"))
         }
         Some(snapshot) if is_finished(snapshot) => return Ok(snapshot),
-        Some(_) => CatalogError::of(
-            ErrorKind::Busy,
-            format!("the snapshot {volume}@{name} is not finished; try again when it is"),
-        ),
+        Some(_) => {
+            Error::of(ErrorKind::Busy, format!("the snapshot {volume}@{name} is not finished; try again when it is"))
+        }
     };
     Err(error.next(format!("snapshot list {volume}")))
 }
@@ -288,19 +275,17 @@ pub(super) fn source_on(snapshot: &Snapshot, node: &str) -> Source {
         .map_or(Source::Peer, |part| Source::Snapshot { disk: part.disk.clone(), bytes: snapshot.size })
 }
 
-pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Result<(), CatalogError> {
+pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Result<(), Error> {
     if operation.nodes.values().any(|progress| matches!(progress.source, Source::Snapshot { .. })) {
         return Ok(());
     }
     let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     if operation.nodes.keys().any(|node| snapshot.incoming.contains_key(node)) {
         let message = format!("the snapshot has yet to be copied from {nodes}; try again when that has finished");
-        return Err(CatalogError::of(ErrorKind::Busy, message).next("status"));
+        return Err(Error::of(ErrorKind::Busy, message).next("status"));
     }
-    Err(CatalogError::new(format!(
-        "the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume"
-    ))
-    .next("node list"))
+    Err(Error::new(format!("the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume"))
+        .next("node list"))
 }
 
 /// Checks that a pool on a node can take `bytes` more, and that the node has the memory. Returns the pool's free space after the
@@ -310,17 +295,17 @@ pub(super) fn check_room(
     offers: &NodeOffers,
     (pool, node): (&str, &str),
     bytes: u64,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     let offer = offers
         .get(node)
-        .ok_or_else(|| CatalogError::of(ErrorKind::Unavailable, format!("{node} is offline")).next("node list"))?;
+        .ok_or_else(|| Error::of(ErrorKind::Unavailable, format!("{node} is offline")).next("node list"))?;
     if let Some(objection) = &offer.objection {
         return Err(objection.clone());
     }
     // Only the nodes that needed a disk when the command began have measured their pools.
     if offer.usage == PoolUsage::default() {
         let message = format!("another command has changed the copy on {node} in the meantime; repeat this command");
-        return Err(CatalogError::of(ErrorKind::Busy, message));
+        return Err(Error::of(ErrorKind::Busy, message));
     }
     let is_unbuilt = |progress: &Progress| {
         progress.stage == Stage::Planned
@@ -342,7 +327,7 @@ pub(super) fn check_room(
         }
         _ => return offer.lack_of_memory.clone().map_or(Ok(free), Err),
     };
-    Err(CatalogError::of(ErrorKind::NoSpace, message).next("pool list"))
+    Err(Error::of(ErrorKind::NoSpace, message).next("pool list"))
 }
 
 /// The free space that a disk for `bytes` of data needs.
@@ -356,34 +341,30 @@ fn metadata_bytes(bytes: u64) -> u64 {
     bytes / 8192
 }
 
-pub(super) fn new_mount(
-    request: &NewVolume,
-    size: u64,
-    source: Option<&Volume>,
-) -> Result<Option<Mount>, CatalogError> {
+pub(super) fn new_mount(request: &NewVolume, size: u64, source: Option<&Volume>) -> Result<Option<Mount>, Error> {
     let Some(directory) = &request.mount else {
-        return if request.fs.is_some() { Err(CatalogError::usage("--fs needs --mount DIR")) } else { Ok(None) };
+        return if request.fs.is_some() { Err(Error::usage("--fs needs --mount DIR")) } else { Ok(None) };
     };
     let directory = mount_point(directory)?;
     let inherited = source.and_then(|source| source.mount.as_ref()).map(|mount| mount.fs.as_str());
     let fs = match (request.fs.as_deref(), inherited) {
         (Some(fs), Some(inherited)) if fs != inherited => {
-            return Err(CatalogError::usage(format!("the snapshot has the file system {inherited}; omit --fs")));
+            return Err(Error::usage(format!("the snapshot has the file system {inherited}; omit --fs")));
         }
         (Some(fs), _) | (None, Some(fs)) => fs,
         (None, None) if source.is_some() => {
-            return Err(CatalogError::usage("the file system in the snapshot is unknown; add --fs ext4 or --fs xfs"));
+            return Err(Error::usage("the file system in the snapshot is unknown; add --fs ext4 or --fs xfs"));
         }
         (None, None) => "ext4",
     };
     if !["ext4", "xfs"].contains(&fs) {
-        return Err(CatalogError::usage(format!("unsupported file system {fs:?}: use ext4 or xfs")));
+        return Err(Error::usage(format!("unsupported file system {fs:?}: use ext4 or xfs")));
     }
     if fs == "xfs" && source.is_none() && size < XFS_BYTES_MIN {
-        return Err(CatalogError::usage("XFS needs a volume of at least 300 MiB; choose a larger size, or ext4"));
+        return Err(Error::usage("XFS needs a volume of at least 300 MiB; choose a larger size, or ext4"));
     }
     if source.is_none() && size < FILE_SYSTEM_BYTES_MIN {
-        return Err(CatalogError::usage("a file system needs a volume of at least 1 MiB; choose a larger size"));
+        return Err(Error::usage("a file system needs a volume of at least 1 MiB; choose a larger size"));
     }
     // XFS refuses to mount a clone on the node that has its source mounted, because both have the same UUID.
     let options = (fs == "xfs" && source.is_some()).then(|| "nouuid".to_owned());
@@ -392,19 +373,15 @@ pub(super) fn new_mount(
 }
 
 /// Checks a mount point, and removes repeated and trailing slashes.
-pub(super) fn mount_point(text: &str) -> Result<String, CatalogError> {
+pub(super) fn mount_point(text: &str) -> Result<String, Error> {
     let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty()).collect();
     let has_bad_part = parts.iter().any(|part| matches!(*part, "." | "..") || part.len() > 255);
     if !text.starts_with('/') || text.len() > 1024 || text.contains(char::is_control) || has_bad_part {
-        return Err(CatalogError::usage(format!(
-            "invalid mount point {text:?}: expected an absolute path such as /srv/data"
-        )));
+        return Err(Error::usage(format!("invalid mount point {text:?}: expected an absolute path such as /srv/data")));
     }
     let directory = format!("/{}", parts.join("/"));
     if SYSTEM_DIRECTORIES.contains(&directory.as_str()) || matches!(parts.first(), Some(&("dev" | "proc" | "sys"))) {
-        return Err(CatalogError::usage(format!(
-            "cannot mount a volume on {directory}: the system needs that directory"
-        )));
+        return Err(Error::usage(format!("cannot mount a volume on {directory}: the system needs that directory")));
     }
     Ok(directory)
 }
@@ -413,25 +390,25 @@ pub(super) fn mount_point(text: &str) -> Result<String, CatalogError> {
 ///
 /// # Errors
 /// The number is out of range, or does not fit the named nodes.
-pub fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
+pub fn copy_count(request: &NewVolume) -> Result<usize, Error> {
     let (named, different) = (request.nodes.len(), BTreeSet::from_iter(&request.nodes).len());
     // One node in `--nodes` may be a mistake, so a single copy needs a second option.
     let copies = request.copies.unwrap_or(if request.is_multi_copy && named == 1 { 1 } else { different.max(PAIR) });
     if !(1..=COPIES_MAX).contains(&copies) {
-        return Err(CatalogError::usage(format!("a volume has 1 to {COPIES_MAX} copies, not {copies}")));
+        return Err(Error::usage(format!("a volume has 1 to {COPIES_MAX} copies, not {copies}")));
     }
     match copies {
         _ if named == 0 || named == copies && different == copies => Ok(copies),
-        1 => Err(CatalogError::usage("a volume with one copy needs exactly one node in --nodes")),
+        1 => Err(Error::usage("a volume with one copy needs exactly one node in --nodes")),
         PAIR if request.copies.is_none() && named > PAIR => {
-            Err(CatalogError::usage("--nodes names a node twice; each copy needs a node of its own"))
+            Err(Error::usage("--nodes names a node twice; each copy needs a node of its own"))
         }
-        PAIR => Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes")),
-        _ => Err(CatalogError::usage(format!("--nodes needs {copies} different nodes, one for each copy"))),
+        PAIR => Err(Error::usage("a volume has two copies, so --nodes needs two different nodes")),
+        _ => Err(Error::usage(format!("--nodes needs {copies} different nodes, one for each copy"))),
     }
 }
 
-fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
+fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), Error> {
     for node in &request.nodes {
         if !may_get_late_copy(edit, node) {
             check_node(edit.state, node)?;
@@ -446,9 +423,9 @@ fn ip_of(vip: &str) -> Option<IpAddr> {
     vip.split('/').next()?.parse().ok()
 }
 
-pub(super) fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> Result<(), CatalogError> {
+pub(super) fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> Result<(), Error> {
     let parameters = BTreeMap::from([("address".to_owned(), vip.to_owned())]);
-    VipParameters::parse(&parameters).map_err(|error| CatalogError::usage(format!("--vip: {error}")))?;
+    VipParameters::parse(&parameters).map_err(|error| Error::usage(format!("--vip: {error}")))?;
     let ip = ip_of(vip);
     let is_same = |other: &str| ip_of(other) == ip;
     let volume = edit
@@ -461,7 +438,7 @@ pub(super) fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip:
     let service =
         ["address", "ip"].iter().find_map(|parameter| resources::service_with(configuration, parameter, is_same));
     match volume.or(service).or(member.map(|(name, _)| name.clone())) {
-        Some(owner) => Err(CatalogError::usage(format!("the address {vip} belongs to {owner} already"))),
+        Some(owner) => Err(Error::usage(format!("the address {vip} belongs to {owner} already"))),
         None => Ok(()),
     }
 }
@@ -470,18 +447,18 @@ pub(super) fn check_mount_point_is_free(
     edit: &Edit<'_>,
     configuration: &Configuration,
     mount: &Mount,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
     let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
     let pending = || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
     if let Some(owner) = pending().or_else(|| resources::service_with(configuration, "directory", is_same)) {
-        return Err(CatalogError::usage(format!("{} is the mount point of {owner} already", mount.directory)));
+        return Err(Error::usage(format!("{} is the mount point of {owner} already", mount.directory)));
     }
     Ok(())
 }
 
 /// Checks that the cluster resources of a new volume can be created.
-fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) -> Result<(), CatalogError> {
+fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) -> Result<(), Error> {
     let configuration = edit.configuration();
     let provider = volume_users::providers(&configuration).get(name).map(|it| (*it).to_owned());
     let user = || volume_users::uses(&configuration).into_iter().find(|it| it.resource == name).map(|it| it.user);
@@ -489,7 +466,7 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
         let message = format!(
             "the cluster resource {service} refers to a volume {name} already; choose another name, or adopt that volume"
         );
-        return Err(CatalogError::usage(message).next(format!("volume adopt {name}")));
+        return Err(Error::usage(message).next(format!("volume adopt {name}")));
     }
     if let Some(vip) = &volume.vip {
         check_address(edit, &configuration, vip)?;
@@ -501,30 +478,27 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
     }
     let mut trial = Edit::new(edit.state, edit.now, 0);
     trial.configure(&commands.join("\n"), "").map_err(|error| {
-        CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list")
+        Error::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list")
     })
 }
 
 /// Checks that the scheduler may start a volume on a node.
-pub(super) fn check_schedulable(
-    state: &ClusterState,
-    configuration: &Configuration,
-    node: &str,
-) -> Result<(), CatalogError> {
+pub(super) fn check_schedulable(state: &ClusterState, configuration: &Configuration, node: &str) -> Result<(), Error> {
     check_stays(state, node)?;
     if resources::has_flag(configuration, node, "standby") {
-        return Err(CatalogError::new(format!("{node} is in standby")).next("node list"));
+        return Err(Error::new(format!("{node} is in standby")).next("node list"));
     }
     if configuration.options.is_maintained || resources::has_flag(configuration, node, "maintenance") {
-        return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there"))
-            .next("node list"));
+        return Err(
+            Error::new(format!("{node} is in maintenance, so the cluster starts nothing there")).next("node list")
+        );
     }
     Ok(())
 }
 
 /// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get
 /// the port of one that a node which is down has not stopped yet.
-fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError> {
+fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, Error> {
     let mut ports: BTreeSet<u16> = offers.values().flat_map(|offer| &offer.ports).copied().collect();
     let mut minors: BTreeSet<u32> = offers.values().flat_map(|offer| &offer.minors).copied().collect();
     for volume in catalog.volumes.values() {
@@ -534,5 +508,5 @@ fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError
     let is_free =
         |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));
     let slot = (0..SLOTS).map(|step| (catalog.next_slot % SLOTS + step) % SLOTS).find(is_free);
-    slot.ok_or_else(|| CatalogError::of(ErrorKind::NoSpace, "no port from 17000 to 17999 is free on all nodes"))
+    slot.ok_or_else(|| Error::of(ErrorKind::NoSpace, "no port from 17000 to 17999 is free on all nodes"))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::promises::{self, Consent, ReviewOptions, Verdict};
-use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Volume};
+use super::{Catalog, Disk, DiskId, GrantChange, Volume};
 use crate::commands::{self, limits};
 use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
@@ -18,6 +18,7 @@ use crate::state::timeouts::Timeouts;
 use crate::state::voting::VotingChange;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::status::Timestamp;
+use shimai_model::Error;
 use shimai_model::text::single_line;
 
 /// A working copy of the catalog, with the changes of grant records and cluster resources that belong to it. All of it is committed
@@ -80,7 +81,7 @@ impl<'a> Edit<'a> {
     ///
     /// # Errors
     /// There is none.
-    pub fn volume(&mut self, name: &str) -> Result<&mut Volume, CatalogError> {
+    pub fn volume(&mut self, name: &str) -> Result<&mut Volume, Error> {
         self.catalog.volume(name)?;
         Ok(self.catalog.volumes.get_mut(name).expect("it was just found"))
     }
@@ -128,11 +129,10 @@ impl<'a> Edit<'a> {
     ///
     /// # Errors
     /// A command or the resulting configuration is invalid. The edit is then unchanged.
-    pub fn configure(&mut self, commands: &str, description: &str) -> Result<(), CatalogError> {
+    pub fn configure(&mut self, commands: &str, description: &str) -> Result<(), Error> {
         let before = self.configuration();
-        let change = commands::load(&before, commands).map_err(|error| CatalogError::new(error.source.to_string()))?;
-        limits::check_change(Some(&before), &change.configuration)
-            .map_err(|excess| CatalogError::new(excess.to_string()))?;
+        let change = commands::load(&before, commands).map_err(|error| Error::new(error.source.to_string()))?;
+        limits::check_change(Some(&before), &change.configuration).map_err(|excess| Error::new(excess.to_string()))?;
         self.set_configuration(change.configuration, description);
         Ok(())
     }
@@ -194,7 +194,7 @@ impl<'a> Edit<'a> {
     ///
     /// # Errors
     /// The change would break a promise.
-    pub fn review(self, consent: Consent) -> Result<Verdict, CatalogError> {
+    pub fn review(self, consent: Consent) -> Result<Verdict, Error> {
         let Self { state, now, .. } = self;
         let Some(entry) = self.into_reviewed_entry(0, "") else { return Ok(Verdict::default()) };
         promises::review(state, &entry, &ReviewOptions::with(consent), now)

@@ -13,12 +13,13 @@ use super::placement::check_not_banned;
 use super::resources::has_flag;
 use super::users::check_primary_can_stop;
 use super::{
-    Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, Volume, choose_replacement,
-    copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving, is_online,
-    plan_add_copy, plan_remove_copy, running_evacuations, snapshots_only_on,
+    Activity, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, Volume, choose_replacement, copy_set,
+    enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving, is_online, plan_add_copy,
+    plan_remove_copy, running_evacuations, snapshots_only_on,
 };
 use crate::scheduler::effective::copies::ColocatedVolume;
 use crate::state::ClusterState;
+use shimai_model::Error;
 
 /// How far a node is with giving up one volume.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub enum HostMove {
     /// The nodes are working on it.
     Running(Activity),
     /// It cannot continue for now.
-    Blocked(CatalogError),
+    Blocked(Error),
 }
 
 /// The nodes that are [being evacuated](is_being_evacuated).
@@ -53,13 +54,12 @@ pub fn is_evacuated(state: &ClusterState, node: &str) -> bool {
 ///
 /// # Errors
 /// The message names the snapshots.
-pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), CatalogError> {
+pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), Error> {
     let snapshots = snapshots_only_on(state, old).join(", ");
     if snapshots.is_empty() || !is_online(state, old) {
         return Ok(());
     }
-    Err(CatalogError::new(format!("only {old} has the snapshots {snapshots}, and no online node can take them"))
-        .next("why"))
+    Err(Error::new(format!("only {old} has the snapshots {snapshots}, and no online node can take them")).next("why"))
 }
 
 /// How far `old` is with giving up the volume `name`. `None` if nothing is left to do.
@@ -77,7 +77,7 @@ pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove
             || operation.nodes.values().any(|it| it.replaces.as_deref() == Some(old));
         return Some(match is_own {
             true => HostMove::Running(Activity::of_operation(name, operation)),
-            false => HostMove::Blocked(transient(CatalogError::busy(name, operation.kind.command()))),
+            false => HostMove::Blocked(Error::busy(name, operation.kind.command()).transient()),
         });
     }
     if will_leave(state, name, old) {
@@ -94,16 +94,12 @@ pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove
     )
 }
 
-fn transient(error: CatalogError) -> CatalogError {
-    CatalogError { is_transient: true, ..error }
-}
-
 fn unfinished_replacement<'a>(state: &'a ClusterState, name: &str) -> Option<&'a str> {
     copy_set(state, name)?.hosts.values().find_map(|host| host.replaced_by.as_deref())
 }
 
 /// What a host waits for whose replacement or removal is committed.
-fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Result<Activity, CatalogError> {
+fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Result<Activity, Error> {
     state.configuration().map_or(Ok(()), |configuration| check_managed_in(configuration, name, volume))?;
     let Some(new) = unfinished_replacement(state, name).filter(|_| !is_leaving(state, name, old)) else {
         if holder(state, name) == Some(old) {
@@ -116,21 +112,13 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
     if is_disabled || holder(state, name).is_none_or(|it| !is_online(state, it)) && !has_good_copy(state, name) {
         let message =
             format!("{old} is still a host of {name}, whose new copy is filled only while the volume is served");
-        return Err(CatalogError {
-            is_transient: !is_disabled,
-            ..CatalogError::new(message).next(format!("why {name}"))
-        });
+        return Err(Error::new(message).next(format!("why {name}")).transient_if(!is_disabled));
     }
     filling(state, name, volume, new)
 }
 
 /// Fails while a colocated volume keeps the Primary on the evacuated node `old`. The evacuation must move that volume next.
-fn check_colocation_allows_move(
-    state: &ClusterState,
-    name: &str,
-    volume: &Volume,
-    old: &str,
-) -> Result<(), CatalogError> {
+fn check_colocation_allows_move(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Result<(), Error> {
     let colocated = if is_being_evacuated(state, old) { ColocatedVolume::all(state, name) } else { Vec::new() };
     let mut successors =
         Vec::from_iter(Holding::of_volume(state, name, volume).good_nodes().into_iter().filter(|node| *node != old));
@@ -140,15 +128,15 @@ fn check_colocation_allows_move(
         if stays || successors.is_empty() {
             let other = other.name;
             let message = format!("{name} stays on {old} until the colocated volume {other} can move with it");
-            return Err(transient(CatalogError::new(message).next(format!("volume show {other}"))));
+            return Err(Error::new(message).next(format!("volume show {other}")).transient());
         }
     }
     Ok(())
 }
 
 /// The first resync of the copy on `node`, or why there is none.
-pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
-    check_node(state, node).map_err(transient)?;
+pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, Error> {
+    check_node(state, node).map_err(Error::transient)?;
     state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
     check_not_banned(state, name, node)?;
     let sources = Holding::of_volume(state, name, volume).good_nodes();
@@ -156,11 +144,11 @@ pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &
     if let Some(source) = sources.first().filter(|_| sources.iter().all(is_in_standby)) {
         let message =
             format!("the new copy of {name} cannot be filled while {source}, which has the data, is in standby");
-        return Err(CatalogError::new(message).next(format!("node unstandby {source}")));
+        return Err(Error::new(message).next(format!("node unstandby {source}")));
     }
     if has_failed_copy(state, name, node) {
         let message = format!("the new copy of {name} on {node} has failed");
-        return Err(transient(CatalogError::new(message).next(format!("why {name}"))));
+        return Err(Error::new(message).next(format!("why {name}")).transient());
     }
     Ok(Activity::of_new_host(state, name, volume, node))
 }
@@ -174,7 +162,7 @@ fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &s
     };
     if holder(state, name).is_none_or(|it| !is_online(state, it)) && !has_good_copy(state, name) {
         let message = format!("the new copy of {name} is filled only while the volume is served");
-        return Some(HostMove::Blocked(transient(CatalogError::new(message).next(format!("why {name}")))));
+        return Some(HostMove::Blocked(Error::new(message).next(format!("why {name}")).transient()));
     }
     Some(filling(state, name, volume, node).map_or_else(HostMove::Blocked, HostMove::Running))
 }
@@ -196,7 +184,7 @@ pub fn plan_host_move(
     name: &str,
     old: &str,
     offers: &NodeOffers,
-) -> Result<Option<NewCopy>, CatalogError> {
+) -> Result<Option<NewCopy>, Error> {
     if !needs_replacement(edit.state, name, old) {
         return plan_remove_copy(edit, name, old).map(|()| None);
     }

@@ -7,8 +7,9 @@ use core::net::IpAddr;
 
 use super::advice::StorageAction;
 use super::writers::record_writer;
-use super::{Catalog, CatalogError, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
+use super::{Catalog, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of exports of one volume. Every change of a volume sends its whole record through the log.
@@ -35,7 +36,7 @@ pub struct NewExport {
 ///
 /// # Errors
 /// An argument is invalid, the certificate does not fit the client's name, or the volume has another writer.
-pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Result<bool, CatalogError> {
+pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Result<bool, Error> {
     let (client, volume) = (&request.client, edit.catalog.volume(name)?);
     check_arguments(request)?;
     let old = volume.exports.get(client);
@@ -58,11 +59,11 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
         return Ok(false);
     }
     if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind.ends_clients() || volume.copies.is_empty()) {
-        return Err(CatalogError::busy(name, operation.kind.command()));
+        return Err(Error::busy(name, operation.kind.command()));
     }
     if old.is_none() && volume.exports.len() >= EXPORTS_MAX {
         let message = format!("{name} already has {EXPORTS_MAX} exports, which is the limit");
-        return Err(CatalogError::new(message).next(StorageAction::Unexport { volume: name, client: "CLIENT" }));
+        return Err(Error::new(message).next(StorageAction::Unexport { volume: name, client: "CLIENT" }));
     }
     if !export.is_read_only {
         record_writer(edit, name)?;
@@ -87,12 +88,12 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
 ///
 /// # Errors
 /// The volume or the export to `client` does not exist.
-pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) -> Result<Vec<String>, CatalogError> {
+pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) -> Result<Vec<String>, Error> {
     remember_clients(edit);
     let volume = edit.volume(name)?;
     if let Some(client) = client.filter(|client| !volume.exports.contains_key(*client)) {
         let message = format!("{name} has no export to {client:?}");
-        return Err(CatalogError::of(ErrorKind::NotFound, message).next(format!("volume show {name}")));
+        return Err(Error::of(ErrorKind::NotFound, message).next(format!("volume show {name}")));
     }
     let is_selected = |candidate: &&String| client.is_none_or(|client| client == candidate.as_str());
     let removed: Vec<String> = volume.exports.keys().filter(is_selected).cloned().collect();
@@ -106,7 +107,7 @@ pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) ->
 
 /// Makes the export names that a client has used invalid for good, unless all its writers have disconnected. A revoked program keeps
 /// reconnecting, and would deliver its waiting writes to the client's next export.
-fn fence_writer(edit: &mut Edit<'_>, name: &str, client: &str) -> Result<(), CatalogError> {
+fn fence_writer(edit: &mut Edit<'_>, name: &str, client: &str) -> Result<(), Error> {
     let volume = edit.volume(name)?;
     let Some(export) = volume.exports.get(client).filter(|it| !it.is_read_only) else { return Ok(()) };
     // A stored catalog can have a client record without a session.
@@ -121,13 +122,13 @@ fn fence_writer(edit: &mut Edit<'_>, name: &str, client: &str) -> Result<(), Cat
 ///
 /// # Errors
 /// The client is unknown, or still has an export.
-pub fn forget_client(edit: &mut Edit<'_>, client: &str) -> Result<(), CatalogError> {
+pub fn forget_client(edit: &mut Edit<'_>, client: &str) -> Result<(), Error> {
     if let Some((name, _)) = edit.catalog.volumes.iter().find(|(_, volume)| volume.exports.contains_key(client)) {
         let message = format!("{name} is still exported to {client}; remove that export first");
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client }));
+        return Err(Error::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client }));
     }
     if edit.catalog.export_clients.remove(client).is_none() {
-        return Err(CatalogError::of(ErrorKind::NotFound, format!("the cluster knows no client {client:?}")));
+        return Err(Error::of(ErrorKind::NotFound, format!("the cluster knows no client {client:?}")));
     }
     Ok(())
 }
@@ -137,18 +138,16 @@ pub(super) fn remember_clients(edit: &mut Edit<'_>) {
     edit.catalog.export_clients = edit.catalog.known_clients();
 }
 
-fn check_arguments(request: &NewExport) -> Result<(), CatalogError> {
+fn check_arguments(request: &NewExport) -> Result<(), Error> {
     check_name("client", &request.client)?;
     if request.is_read_only == Some(true) && request.is_shared == Some(true) {
-        return Err(CatalogError::usage("--shared permits several writers, so it cannot be combined with --read-only"));
+        return Err(Error::usage("--shared permits several writers, so it cannot be combined with --read-only"));
     }
     if request.port.is_some_and(|port| port == 0 || (17_000..18_000).contains(&port)) {
-        return Err(CatalogError::usage(
-            "the port of an export cannot be 0, or a replication port from 17000 to 17999",
-        ));
+        return Err(Error::usage("the port of an export cannot be 0, or a replication port from 17000 to 17999"));
     }
     match request.address.as_deref().filter(|address| !address.is_empty() && !is_host(address)) {
-        Some(address) => Err(CatalogError::usage(format!(
+        Some(address) => Err(Error::usage(format!(
             "invalid address {address:?}: use an IP address or a DNS name, without a port or a prefix length"
         ))),
         None => Ok(()),
@@ -166,11 +165,11 @@ fn is_host(text: &str) -> bool {
 }
 
 /// The fingerprint for a request, which must agree with all existing exports.
-fn checked_fingerprint(catalog: &Catalog, request: &NewExport) -> Result<String, CatalogError> {
+fn checked_fingerprint(catalog: &Catalog, request: &NewExport) -> Result<String, Error> {
     let client = &request.client;
     let known = catalog.known_clients();
     let Some(fingerprint) = request.fingerprint.as_ref().or(known.get(client)) else {
-        return Err(CatalogError::usage(format!("the client {client} has no export yet, so it needs a certificate")));
+        return Err(Error::usage(format!("the client {client} has no export yet, so it needs a certificate")));
     };
     for (name, volume) in &catalog.volumes {
         for (other, export) in &volume.exports {
@@ -184,17 +183,17 @@ fn checked_fingerprint(catalog: &Catalog, request: &NewExport) -> Result<String,
                 }
                 _ => continue,
             };
-            return Err(CatalogError::of(ErrorKind::Conflict, message).next(format!("volume show {name}")));
+            return Err(Error::of(ErrorKind::Conflict, message).next(format!("volume show {name}")));
         }
     }
     Ok(fingerprint.clone())
 }
 
-fn check_other_exports(name: &str, volume: &Volume, client: &str, is_shared: bool) -> Result<(), CatalogError> {
+fn check_other_exports(name: &str, volume: &Volume, client: &str, is_shared: bool) -> Result<(), Error> {
     let mut others = volume.writable_exports().filter(|(other, _)| *other != client);
     let Some((other, _)) = others.find(|(_, export)| !(export.is_shared && is_shared)) else { return Ok(()) };
     let message = format!(
         "{name} is exported to {other} for writing; remove that export, add --read-only, or export it to both with --shared"
     );
-    Err(CatalogError::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client: other }))
+    Err(Error::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client: other }))
 }

@@ -10,11 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{CatalogError, Disk, Edit, MountState, Volume, history_id, holder, is_in_sync, mount_service};
+use super::{Disk, Edit, MountState, Volume, history_id, holder, is_in_sync, mount_service};
 use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::option_value::quoted;
 use crate::configuration::{Configuration, ServiceKind, tree};
 use crate::state::ClusterState;
+use shimai_model::Error;
 
 /// The types that the cluster creates, grows and tells apart.
 const TYPES: [&str; 2] = ["ext4", "xfs"];
@@ -92,7 +93,7 @@ fn options_for(fs: &str, options: &str) -> String {
 }
 
 /// Gives the type `fs` to the mounts of a volume that have the other one. `volume` is the record that the caller stores.
-pub(super) fn adapt_mounts(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, fs: &str) -> Result<(), CatalogError> {
+pub(super) fn adapt_mounts(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, fs: &str) -> Result<(), Error> {
     update_mounts(edit, name, volume, fs, |mount| mount.fs != fs)
 }
 
@@ -102,7 +103,7 @@ fn update_mounts(
     volume: &mut Volume,
     fs: &str,
     is_affected: impl Fn(&TypedMount<'_>) -> bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let configuration = edit.configuration();
     let mut record = volume.mount.as_mut().filter(|mount| mount.state != MountState::Unformatted);
     // A clone has the record before the resource.
@@ -132,7 +133,7 @@ fn update_mounts(
 ///
 /// # Errors
 /// The volume does not exist, or a mount resource cannot be changed.
-pub fn adapt_mount_to_backup(edit: &mut Edit<'_>, name: &str, fs: Option<&str>) -> Result<(), CatalogError> {
+pub fn adapt_mount_to_backup(edit: &mut Edit<'_>, name: &str, fs: Option<&str>) -> Result<(), Error> {
     let mut volume = edit.volume(name)?.clone();
     let known = fs.filter(|fs| TYPES.contains(fs));
     let recorded = volume.mount.as_ref().map(|mount| mount.fs.clone());
@@ -184,7 +185,7 @@ pub fn record_kept_file_system(
     name: &str,
     copy: &KeptCopy,
     found: Option<FoundFileSystem>,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     if unexamined_copy(edit.state, node, name).as_ref() != Some(copy) {
         return Ok(());
     }

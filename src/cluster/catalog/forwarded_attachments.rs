@@ -9,18 +9,17 @@
 //! Not here: enforcing that on the Primary (`forwarding_gate`).
 
 use super::advice::StorageAction;
-use super::attachments::{check_owner, transient};
+use super::attachments::check_owner;
 use super::create::{check_node, is_finished};
 use super::forwarding_gate::snapshot_routes;
 use super::writers::{Writer, attachment_refusal, detach_command, record_writer};
-use super::{
-    Attachment, CatalogError, DetachRequest, Edit, Forwarding, Identity, Volume, end_attachment, is_online,
-    volume_service,
-};
+use super::{Attachment, DetachRequest, Edit, Forwarding, Identity, Volume, end_attachment, is_online, volume_service};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// What a forwarded attachment is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +47,7 @@ pub fn plan_attach(
     name: &str,
     (node, owner): (&str, Option<&str>),
     purpose: Purpose<'_>,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     owner.map_or(Ok(()), check_owner)?;
     check_node(edit.state, node)?;
     let snapshot = if let Purpose::Snapshot(snapshot) = purpose { Some(snapshot) } else { None };
@@ -61,7 +60,7 @@ pub fn plan_attach(
         // The device may have ended with the previous daemon.
         let confirmed_by = own.forwarding.as_ref().and_then(|it| it.confirmed_by);
         if own.detach.is_some() || own.device.is_some() && confirmed_by != edit.state.start_of(node) {
-            return Err(transient(reader_refusal(name, own)));
+            return Err(reader_refusal(name, own).transient());
         }
         return if own.owner.as_deref() == owner { Ok(own.id) } else { Err(reader_refusal(name, own)) };
     }
@@ -84,12 +83,7 @@ pub fn plan_attach(
 }
 
 /// The source of a migration keeps its attachment, because it may return.
-fn end_offline_rivals(
-    edit: &mut Edit<'_>,
-    name: &str,
-    grantee: &str,
-    purpose: Purpose<'_>,
-) -> Result<(), CatalogError> {
+fn end_offline_rivals(edit: &mut Edit<'_>, name: &str, grantee: &str, purpose: Purpose<'_>) -> Result<(), Error> {
     let volume = edit.catalog.volume(name)?;
     let writer = volume.attachment.as_ref().filter(|it| it.forwarding.is_some() && purpose == Purpose::Writer);
     let offline = writer.into_iter().chain(volume.incoming()).filter(|it| !is_online(edit.state, &it.node));
@@ -99,7 +93,7 @@ fn end_offline_rivals(
     Ok(())
 }
 
-fn check_no_rival(name: &str, volume: &Volume, node: &str, purpose: Purpose<'_>) -> Result<(), CatalogError> {
+fn check_no_rival(name: &str, volume: &Volume, node: &str, purpose: Purpose<'_>) -> Result<(), Error> {
     let Some(writer) = &volume.attachment else { return Ok(()) };
     if writer.forwarding.is_none() {
         return Err(Writer::Attachment(writer).refusal(name));
@@ -117,35 +111,36 @@ fn check_no_rival(name: &str, volume: &Volume, node: &str, purpose: Purpose<'_>)
         ),
         _ => return Ok(()),
     };
-    Err(CatalogError { is_transient, ..CatalogError::of(ErrorKind::InUse, message).next(next) })
+    Err(Error::of(ErrorKind::InUse, message).next(next).transient_if(is_transient))
 }
 
-fn check_is_available(edit: &Edit<'_>, name: &str) -> Result<(), CatalogError> {
+fn check_is_available(edit: &Edit<'_>, name: &str) -> Result<(), Error> {
     super::cluster_stop::check_not_stopped(edit.state)?;
     let volume = edit.catalog.volume(name)?;
     if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind.ends_clients() || volume.copies.is_empty()) {
-        return Err(transient(CatalogError::busy(name, operation.kind.command())));
+        return Err(Error::busy(name, operation.kind.command()).transient());
     }
     if let Some(id) = edit.state.configuration().and_then(|it| effective::disabled(it, &volume_service(it, name)?)) {
-        return Err(CatalogError::new(format!("{name} is disabled, so no node serves it"))
-            .next(format!("resource enable {id}")));
+        return Err(
+            Error::new(format!("{name} is disabled, so no node serves it")).next(format!("resource enable {id}"))
+        );
     }
     Ok(())
 }
 
 /// Checks that the volume can have a migratable attachment, and returns its size.
-fn admit_volume(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError> {
+fn admit_volume(edit: &mut Edit<'_>, name: &str) -> Result<u64, Error> {
     record_writer(edit, name)?;
     let volume = edit.catalog.volume(name)?;
     if volume.restore.is_some() {
-        return Err(CatalogError::busy(name, "restore"));
+        return Err(Error::busy(name, "restore"));
     }
     if volume.has_asynchronous_protocol() {
         return Err(needs_protocol_c(name).next(format!("volume set {name} protocol=C")));
     }
     if volume.needs_resize {
         // The resize can wait for a copy without a limit. The device grows after it.
-        return volume.size_before_resize.ok_or_else(|| transient(CatalogError::busy(name, "volume grow")));
+        return volume.size_before_resize.ok_or_else(|| Error::busy(name, "volume grow").transient());
     }
     Ok(volume.size)
 }
@@ -154,7 +149,7 @@ fn admit_volume(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError> {
 ///
 /// # Errors
 /// The protocol is not C, so the next change of the Primary would fail the device.
-pub fn check_options(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub fn check_options(name: &str, volume: &Volume) -> Result<(), Error> {
     if volume.has_asynchronous_protocol()
         && let Some(writer) = volume.attachment.as_ref().filter(|it| it.forwarding.is_some())
     {
@@ -163,16 +158,16 @@ pub fn check_options(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     Ok(())
 }
 
-fn needs_protocol_c(name: &str) -> CatalogError {
-    CatalogError::new(format!(
+fn needs_protocol_c(name: &str) -> Error {
+    Error::new(format!(
         "a migratable attachment needs protocol C, because a failover of {name} could otherwise lose its writes"
     ))
 }
 
 /// Checks that a node can read a snapshot, and returns its size.
-fn admit_snapshot(edit: &Edit<'_>, name: &str, snapshot: &str, node: &str) -> Result<u64, CatalogError> {
+fn admit_snapshot(edit: &Edit<'_>, name: &str, snapshot: &str, node: &str) -> Result<u64, Error> {
     let volume = edit.catalog.volume(name)?;
-    let record = volume.snapshots.get(snapshot).ok_or_else(|| CatalogError::no_snapshot(name, snapshot))?;
+    let record = Object::Snapshot(name).find(&volume.snapshots, snapshot)?;
     let message = if super::resync_snapshots::is_resync_snapshot(volume, snapshot) || record.for_clone.is_some() {
         format!("cannot attach {name}@{snapshot}, because the cluster is about to delete it")
     } else if !is_finished(record) || snapshot_routes(edit.state, name, snapshot, node).is_empty() {
@@ -180,20 +175,16 @@ fn admit_snapshot(edit: &Edit<'_>, name: &str, snapshot: &str, node: &str) -> Re
     } else {
         return Ok(record.size);
     };
-    Err(CatalogError::new(message).next(format!("snapshot list {name}")))
+    Err(Error::new(message).next(format!("snapshot list {name}")))
 }
 
-pub(super) fn reader_refusal(name: &str, attachment: &Attachment) -> CatalogError {
+pub(super) fn reader_refusal(name: &str, attachment: &Attachment) -> Error {
     let detach = StorageAction::Detach { volume: name, snapshot: attachment.snapshot(), from: Some(&attachment.node) };
     attachment_refusal(&attached_name(name, attachment.snapshot()), attachment, detach.into())
 }
 
 /// Refuses a change that `affects` an attachment which does not write.
-pub(super) fn check_no_reader(
-    name: &str,
-    volume: &Volume,
-    affects: impl Fn(&Attachment) -> bool,
-) -> Result<(), CatalogError> {
+pub(super) fn check_no_reader(name: &str, volume: &Volume, affects: impl Fn(&Attachment) -> bool) -> Result<(), Error> {
     volume.readers.iter().find(|it| affects(it)).map_or(Ok(()), |reader| Err(reader_refusal(name, reader)))
 }
 
@@ -206,7 +197,7 @@ pub fn select<'a>(
     name: &str,
     (node, owner): (Option<&str>, Option<&str>),
     snapshot: Option<&str>,
-) -> Result<Option<&'a Attachment>, CatalogError> {
+) -> Result<Option<&'a Attachment>, Error> {
     let mut matching = state.catalog().volume(name)?.attachments().filter(|it| {
         it.forwarding.is_some()
             && it.snapshot() == snapshot
@@ -216,7 +207,7 @@ pub fn select<'a>(
     match (matching.next(), matching.next()) {
         (Some(Attachment { node: first, .. }), Some(Attachment { node: second, .. })) => {
             let name = attached_name(name, snapshot);
-            Err(CatalogError::usage(format!("{name} is attached on {first} and on {second}; choose one with --from")))
+            Err(Error::usage(format!("{name} is attached on {first} and on {second}; choose one with --from")))
         }
         (only, _) => Ok(only),
     }
@@ -262,7 +253,7 @@ pub fn record_fixed_size(edit: &mut Edit<'_>, name: &str, id: u64) {
 }
 
 /// Refuses a growth that would wait for a device in vain.
-pub(super) fn check_devices_can_grow(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_devices_can_grow(name: &str, volume: &Volume) -> Result<(), Error> {
     let is_fixed = |it: &Forwarding| it.snapshot.is_none() && it.has_fixed_size;
     let Some(fixed @ Attachment { node, .. }) =
         volume.attachments().find(|it| it.forwarding.as_ref().is_some_and(is_fixed))
@@ -272,7 +263,7 @@ pub(super) fn check_devices_can_grow(name: &str, volume: &Volume) -> Result<(), 
     let message = format!(
         "the ublk device of {name} on {node} cannot grow before Linux 6.16; detach it first, and use the front end nbd to grow a device that is in use"
     );
-    Err(CatalogError::of(ErrorKind::InUse, message).next(detach_command(name, fixed)))
+    Err(Error::of(ErrorKind::InUse, message).next(detach_command(name, fixed)))
 }
 
 /// Makes the attachment `id` the writer, if it is still the incoming one.

@@ -6,18 +6,19 @@
 use super::create::is_finished;
 use super::moves::is_moving;
 use super::{
-    Activity, CatalogError, Edit, Goal, HostMove, Operation, OperationKind, RequestRecord, Volume, address_service,
-    holder, is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
+    Activity, Edit, Goal, HostMove, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
+    is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::planned_stop::is_cluster_stopped;
 use crate::status::{code, last_action};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The result of a request, or `None` while it runs.
 #[must_use]
-pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<Result<(), Error>> {
     if record.ended.is_some() {
         return Some(record.error.clone().map_or(Ok(()), Err));
     }
@@ -61,7 +62,7 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
                 return Some(Err(error.with_kind(ErrorKind::Failed)));
             }
             let message = format!("the scheduler has not made {node} the Primary of {name}, or has not kept it there");
-            return Some(Err(CatalogError::of(ErrorKind::Failed, message).next(format!("why {name}"))));
+            return Some(Err(Error::of(ErrorKind::Failed, message).next(format!("why {name}"))));
         }
         Goal::NodeServes => is_served(state, name, volume),
         Goal::Attached | Goal::ForwarderAttached { .. } => return attach_outcome(name, volume, record),
@@ -109,21 +110,19 @@ fn failure_of<'a>(volume: &'a Volume, record: &RequestRecord) -> Option<&'a str>
     Some(&volume.failure.as_ref().filter(|it| Some(it.operation) == record.work)?.reason)
 }
 
-fn attach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+fn attach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), Error>> {
     if let Some(attachment) = volume.attachments().find(|it| Some(it.id) == record.work) {
         return attachment.device.is_some().then_some(Ok(()));
     }
     let reason = failure_of(volume, record).unwrap_or("the attachment has ended in the meantime");
-    Some(
-        Err(CatalogError::of(ErrorKind::Failed, format!("cannot attach {name}: {reason}")).next(format!("why {name}"))),
-    )
+    Some(Err(Error::of(ErrorKind::Failed, format!("cannot attach {name}: {reason}")).next(format!("why {name}"))))
 }
 
-fn detach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+fn detach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), Error>> {
     if let Some(reason) = failure_of(volume, record) {
         let message =
             format!("cannot detach {name}: {reason}; unmount and close the device, or add --force to fail it");
-        return Some(Err(CatalogError::of(ErrorKind::InUse, message)));
+        return Some(Err(Error::of(ErrorKind::InUse, message)));
     }
     (record.work.is_none() || awaited_work(&record.goal, volume) != record.work).then_some(Ok(()))
 }
@@ -133,9 +132,9 @@ fn services_outcome(
     name: &str,
     volume: &Volume,
     record: &RequestRecord,
-) -> Option<Result<(), CatalogError>> {
+) -> Option<Result<(), Error>> {
     if let Some(reason) = failure_of(volume, record) {
-        return Some(Err(CatalogError::new(reason)));
+        return Some(Err(Error::new(reason)));
     }
     let is_deleted = |id: &str| state.configuration().is_some_and(|it| effective::primitives(it, id).is_empty());
     let is_stopping =
@@ -143,12 +142,12 @@ fn services_outcome(
     (!is_stopping && is_served(state, name, volume)).then_some(Ok(()))
 }
 
-pub(super) fn deleted(name: &str) -> CatalogError {
-    CatalogError::of(ErrorKind::Failed, format!("the volume {name} was deleted in the meantime"))
+pub(super) fn deleted(name: &str) -> Error {
+    Error::of(ErrorKind::Failed, format!("the volume {name} was deleted in the meantime"))
 }
 
-fn failed(message: String) -> Option<Result<(), CatalogError>> {
-    Some(Err(CatalogError::of(ErrorKind::Failed, message)))
+fn failed(message: String) -> Option<Result<(), Error>> {
+    Some(Err(Error::of(ErrorKind::Failed, message)))
 }
 
 fn snapshot_outcome(
@@ -156,18 +155,17 @@ fn snapshot_outcome(
     volume: &str,
     stored: &Volume,
     record: &RequestRecord,
-) -> Option<Result<(), CatalogError>> {
+) -> Option<Result<(), Error>> {
     if let Some(snapshot) = stored.snapshots.values().find(|it| Some(it.id) == record.work) {
         let group = super::group_members(state.catalog(), snapshot);
         return (is_finished(snapshot) && group.iter().all(|(_, it)| is_finished(it))).then_some(Ok(()));
     }
     let name = record.object.as_deref().unwrap_or_default();
     let error = match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
-        Some(failure) => CatalogError::of(failure.kind.unwrap_or(ErrorKind::Failed), &failure.reason),
-        None => CatalogError::of(
-            ErrorKind::Failed,
-            format!("the snapshot {volume}@{name} was removed before it was finished"),
-        ),
+        Some(failure) => Error::of(failure.kind.unwrap_or(ErrorKind::Failed), &failure.reason),
+        None => {
+            Error::of(ErrorKind::Failed, format!("the snapshot {volume}@{name} was removed before it was finished"))
+        }
     };
     Some(Err(error.next(format!("volume show {volume}"))))
 }
@@ -203,7 +201,7 @@ pub fn end_requests(edit: &mut Edit<'_>) {
 }
 
 /// Records the result of a request, unless it has one.
-pub fn end_request(edit: &mut Edit<'_>, id: u64, result: Result<(), CatalogError>) {
+pub fn end_request(edit: &mut Edit<'_>, id: u64, result: Result<(), Error>) {
     if let Some(record) = edit.catalog.requests.iter_mut().find(|it| it.id == id && it.ended.is_none()) {
         (record.ended, record.obstacle, record.error) = (Some(edit.now), None, result.err());
     }
@@ -211,12 +209,12 @@ pub fn end_request(edit: &mut Edit<'_>, id: u64, result: Result<(), CatalogError
 
 /// The error of a command whose operation on the volume `name` was undone.
 #[must_use]
-pub fn undone(name: &str, kind: &OperationKind, reason: &str) -> CatalogError {
+pub fn undone(name: &str, kind: &OperationKind, reason: &str) -> Error {
     if *kind == OperationKind::Create {
-        return CatalogError::of(ErrorKind::Failed, format!("cannot create {name}: {reason}")).next("timeline");
+        return Error::of(ErrorKind::Failed, format!("cannot create {name}: {reason}")).next("timeline");
     }
     let message = format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command());
-    CatalogError::of(ErrorKind::Failed, message).next(format!("volume show {name}"))
+    Error::of(ErrorKind::Failed, message).next(format!("volume show {name}"))
 }
 
 /// Fails the requests that wait for an operation which is being undone. The later state does not always show that.

@@ -12,10 +12,11 @@ use super::description::schedules_mut;
 use super::node_choice::best_replacement;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    CatalogError, Disk, Edit, NewVolume, NodeOffers, Origin, Snapshot, SnapshotPart, Volume, VolumeCopy,
-    check_new_volume, check_quorum_options, is_multi_copy_option, plan_create, resources,
+    Disk, Edit, NewVolume, NodeOffers, Origin, Snapshot, SnapshotPart, Volume, VolumeCopy, check_new_volume,
+    check_quorum_options, is_multi_copy_option, plan_create, resources,
 };
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The disks of one volume that a node has found, and where the operator wants its other copies.
@@ -41,12 +42,7 @@ pub struct Import {
 ///
 /// # Errors
 /// A name, a mount point or an address is taken, a disk is in use, or a named node cannot take a copy.
-pub fn record_import(
-    edit: &mut Edit<'_>,
-    name: &str,
-    import: &Import,
-    offers: &NodeOffers,
-) -> Result<(), CatalogError> {
+pub fn record_import(edit: &mut Edit<'_>, name: &str, import: &Import, offers: &NodeOffers) -> Result<(), Error> {
     let mut volume = place_copies(edit, name, import, offers)?;
     edit.catalog.tombstones.retain(|id, it| *id != import.disk.id || it.node != import.node || !it.has_successor());
     check_disks_are_unused(edit, import)?;
@@ -71,19 +67,19 @@ pub fn record_import(
     Ok(())
 }
 
-fn check_disks_are_unused(edit: &Edit<'_>, import: &Import) -> Result<(), CatalogError> {
+fn check_disks_are_unused(edit: &Edit<'_>, import: &Import) -> Result<(), Error> {
     for own in import.snapshots.values().map(|(_, disk)| disk).chain([&import.disk]) {
         let is_same = |(node, disk): &(&str, &Disk)| disk.id == own.id || *node == import.node && disk.path == own.path;
         if let Some((_, Disk { volume: owner, .. })) = edit.catalog.disks().find(is_same) {
             let message = format!("cannot import {}: it belongs to the volume {owner}", own.path);
-            return Err(CatalogError::of(ErrorKind::InUse, message).next("volume list"));
+            return Err(Error::of(ErrorKind::InUse, message).next("volume list"));
         }
     }
     Ok(())
 }
 
 /// Returns the volume with the checks, the port and the nodes of `volume create`, and with the found disk as one copy.
-fn place_copies(edit: &mut Edit<'_>, name: &str, import: &Import, offers: &NodeOffers) -> Result<Volume, CatalogError> {
+fn place_copies(edit: &mut Edit<'_>, name: &str, import: &Import, offers: &NodeOffers) -> Result<Volume, Error> {
     let (mut settings, mut offers) = (import.settings.clone(), offers.clone());
     if let Some(own) = offers.get_mut(&import.node) {
         // This node needs no room.

@@ -16,10 +16,11 @@ use super::resync_snapshots::is_resync_snapshot;
 use super::tombstones::Cause;
 use super::users::{check_no_failed_stop, replace_contents};
 use super::{
-    Catalog, CatalogError, Edit, NodeOffers, OldData, Operation, OperationKind, Source, Volume, copy_set, create,
-    is_asynchronous, is_online, plan_delete,
+    Catalog, Edit, NodeOffers, OldData, Operation, OperationKind, Source, Volume, copy_set, create, is_asynchronous,
+    is_online, plan_delete,
 };
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The size of the blank disks that replace the copies.
@@ -29,7 +30,7 @@ const BLANK_BYTES: u64 = 1 << 20;
 ///
 /// # Errors
 /// The volume is in use or busy, has a mount or a virtual IP, or has too few copies online.
-pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
+pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) -> Result<Option<u64>, Error> {
     let (state, volume) = (edit.state, edit.catalog.volume(name)?);
     if !has_snapshots(volume) {
         return plan_delete(edit, name, false);
@@ -41,9 +42,7 @@ pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) ->
     let volume = idle_volume(edit, name)?;
     if volume.mount.is_some() || volume.vip.is_some() {
         let message = format!("cannot keep the snapshots of {name} while it has a mount or a virtual IP");
-        return Err(
-            CatalogError::of(ErrorKind::InUse, message).next(StorageAction::RemoveMountAndAddress { volume: name })
-        );
+        return Err(Error::of(ErrorKind::InUse, message).next(StorageAction::RemoveMountAndAddress { volume: name }));
     }
     check_no_foreign_users(edit, name, &volume)?;
     check_managed(edit, name, &volume)?;
@@ -58,7 +57,7 @@ fn operation_on_online_hosts(
     name: &str,
     volume: &Volume,
     offers: &NodeOffers,
-) -> Result<Operation, CatalogError> {
+) -> Result<Operation, Error> {
     let state = edit.state;
     // One copy fills the others, unless their new disks are equal.
     let reads_zeroes = |node: &String| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes);
@@ -67,7 +66,7 @@ fn operation_on_online_hosts(
     let can_serve = |node: &&String| is_online(state, node) && is_eligible(node) && !failed.contains(node);
     let first = volume.copies.keys().find(can_serve).ok_or_else(|| {
         let message = format!("{name} has no copy that is online and in sync");
-        CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}"))
+        Error::of(ErrorKind::Unavailable, message).next(format!("why {name}"))
     })?;
     let mut operation = create::new_operation(edit, OperationKind::DeleteData, volume.size.min(BLANK_BYTES));
     operation.nodes = prepared(volume.diskless_hosts.keys().filter(|node| is_online(state, node)));
@@ -104,10 +103,10 @@ pub(super) fn commit_delete_data(edit: &mut Edit<'_>, name: &str, mut volume: Vo
 }
 
 /// Refuses a request that needs the data of a volume which has only snapshots.
-pub(super) fn check_has_data(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
+pub(super) fn check_has_data(catalog: &Catalog, name: &str) -> Result<(), Error> {
     if catalog.volumes.get(name).is_some_and(|volume| volume.has_only_snapshots) {
         let message = format!("the volume {name} was deleted, and only its snapshots are left");
-        return Err(CatalogError::of(ErrorKind::NotFound, message).next(format!("snapshot list {name}")));
+        return Err(Error::of(ErrorKind::NotFound, message).next(format!("snapshot list {name}")));
     }
     Ok(())
 }

@@ -9,12 +9,11 @@ use super::advice::StorageAction;
 use super::change_copies::check_site_is_known;
 use super::copy_health::has_failed_copy;
 use super::create::check_node;
-use super::{
-    CatalogError, Edit, MemberState, Volume, VolumeCopy, end_request, is_online, member_state, running_evacuations,
-};
+use super::{Edit, MemberState, Volume, VolumeCopy, end_request, is_online, member_state, running_evacuations};
 use crate::state::ClusterState;
 use crate::state::catalog::members::{Absence, MemberRecord, current_record};
 use crate::status::Timestamp;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// How long a new leader observes a loss itself before it relies on the recorded time. After a power failure the nodes start
@@ -65,10 +64,9 @@ fn store(records: &mut BTreeMap<String, MemberRecord>, node: &str, record: Membe
 ///
 /// # Errors
 /// The name is not that of a node, an online node would be gone, or a leaving node would restart.
-pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) -> Result<(), CatalogError> {
+pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) -> Result<(), Error> {
     let (state, mut record) = (edit.state, current_record(edit.state, node));
-    check_node(state, node)
-        .or_else(|error| if error.kind() == ErrorKind::Unavailable { Ok(()) } else { Err(error) })?;
+    check_node(state, node).or_else(|error| if error.kind == ErrorKind::Unavailable { Ok(()) } else { Err(error) })?;
     match wanted {
         MemberState::Storing | MemberState::AttachOnly => {
             cancel_evacuation(edit, node);
@@ -81,9 +79,7 @@ pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) ->
         MemberState::Leaving => record.absence = Some(Absence::Leaving),
         MemberState::Gone if is_online(state, node) => {
             let message = format!("{node} is online, so it is not gone");
-            return Err(
-                CatalogError::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Leaving })
-            );
+            return Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Leaving }));
         }
         MemberState::Gone => record.absence = Some(Absence::Gone),
     }
@@ -94,7 +90,7 @@ pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) ->
 /// Returns a node to the state that it had before its evacuation. A copy that is being moved still moves.
 pub(super) fn cancel_evacuation(edit: &mut Edit<'_>, node: &str) {
     for (_, request) in running_evacuations(edit.state).filter(|(evacuated, _)| *evacuated == node) {
-        end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, "the evacuation was cancelled")));
+        end_request(edit, request.id, Err(Error::of(ErrorKind::Failed, "the evacuation was cancelled")));
     }
     let mut record = current_record(edit.state, node);
     record.absence.take_if(|absence| matches!(absence, Absence::Leaving | Absence::Gone));
@@ -102,20 +98,20 @@ pub(super) fn cancel_evacuation(edit: &mut Edit<'_>, node: &str) {
 }
 
 /// Refuses to give anything to a node that is leaving or gone.
-pub(super) fn check_stays(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_stays(state: &ClusterState, node: &str) -> Result<(), Error> {
     let Some(found) = member_state(state, node).filter(|it| it.is_departing()).map(MemberState::name) else {
         return Ok(());
     };
     let message = format!("{node} has the state {found}, so it gives up its volumes");
-    Err(CatalogError::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }))
+    Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }))
 }
 
 /// Refuses a new copy on a node whose state allows none.
-pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Error> {
     check_stays(state, node)?;
     if current_record(state, node).is_attach_only {
         let message = format!("{node} only attaches volumes, and gets no copies");
-        return Err(CatalogError::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }));
+        return Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }));
     }
     let nodes = state.configuration().into_iter().flat_map(|it| &it.nodes);
     let mut checked = nodes
@@ -123,7 +119,7 @@ pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Catal
         .peekable();
     if checked.peek().is_some() && checked.all(|it| it.name != node) {
         let message = format!("the Kubernetes controllers have not decided yet whether {node} stores copies");
-        return Err(CatalogError::of(ErrorKind::Unavailable, message).next("status"));
+        return Err(Error::of(ErrorKind::Unavailable, message).next("status"));
     }
     Ok(())
 }

@@ -3,17 +3,18 @@
 use super::advice::StorageAction;
 use super::attachments::{check_can_serve, check_not_pinned};
 use super::create::check_node;
-use super::{CatalogError, Edit, holder, volume_service};
+use super::{Edit, holder, volume_service};
 use crate::configuration::option_value::quoted;
 use crate::configuration::tree;
 use crate::state::ClusterState;
 use crate::state::differences::{VerifyDifferences, reported_differences};
+use shimai_model::Error;
 
 /// Plans `volume move`, as a temporary constraint. It changes nothing if the node is the Primary already.
 ///
 /// # Errors
 /// The volume is attached or has a service that cannot stop, the node cannot become its Primary, or the copies differ and the move is not forced.
-pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -> Result<(), CatalogError> {
+pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -> Result<(), Error> {
     if let Some(super::Attachment { node: own, forwarding: Some(forwarding), .. }) = &mut edit.volume(name)?.attachment
     {
         forwarding.attracts_primary = Some(own == node);
@@ -26,11 +27,7 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
     check_not_pinned(state, name, |_| true)?;
     let Some(root) = root_of(state, name).filter(|_| volume.host(node).is_some()) else {
         let message = format!("cannot move {name} to {node}, which has no copy of it; add a copy or a diskless host");
-        return Err(CatalogError::new(message).next(StorageAction::AddCopy {
-            volume: name,
-            node,
-            is_asynchronous: false,
-        }));
+        return Err(Error::new(message).next(StorageAction::AddCopy { volume: name, node, is_asynchronous: false }));
     };
     check_can_serve(edit, name, node)?;
     if holder(state, name) != Some(node) {
@@ -46,13 +43,13 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
 ///
 /// # Errors
 /// The message has the size of the differences.
-pub fn check_copies_agree(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+pub fn check_copies_agree(state: &ClusterState, name: &str, node: &str) -> Result<(), Error> {
     let kib = reported_differences(&state.status, name).map(VerifyDifferences::kib).max();
     let Some((kib, primary)) = kib.zip(holder(state, name).filter(|primary| *primary != node)) else { return Ok(()) };
     let message = format!(
         "this would move {name} from {primary} to {node}, but its copies differ in {kib} KiB; repair them first, or add --force"
     );
-    Err(CatalogError::new(message).next(format!("differences {name}")))
+    Err(Error::new(message).next(format!("differences {name}")))
 }
 
 /// Whether the temporary constraint of a move still applies to a volume.

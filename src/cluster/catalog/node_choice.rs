@@ -13,14 +13,12 @@ use super::copy_set::site_minimum;
 use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
 use super::member_states::check_stores;
 use super::placement::{check_new_copy_may_run, demands};
-use super::{
-    CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_node, is_online,
-    member_state,
-};
+use super::{Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_node, is_online, member_state};
 use crate::configuration::Configuration;
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::voting::ZONE_ATTRIBUTE;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The nodes that could take a disk of one volume.
@@ -28,7 +26,7 @@ struct Candidates {
     configuration: Configuration,
     nodes: Vec<Candidate>,
     /// Why each other node cannot, or can only when it returns.
-    objections: Vec<CatalogError>,
+    objections: Vec<Error>,
 }
 
 /// The fields are in the order of preference within a zone.
@@ -131,7 +129,7 @@ fn free_space(
     (pool, node): (&str, &str),
     size: u64,
     offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
+) -> Result<u64, Error> {
     check_stores(edit.state, node)?;
     // A node is often put in standby before it is shut down, so that is no objection here.
     if may_get_late_copy(edit, node) {
@@ -144,25 +142,21 @@ fn free_space(
 }
 
 /// Why the diskless host `node` cannot get a copy, and what frees it.
-pub(super) fn diskless_objection(state: &ClusterState, name: &str, node: &str) -> CatalogError {
+pub(super) fn diskless_objection(state: &ClusterState, name: &str, node: &str) -> Error {
     if super::pinning_attachment(state, name).is_some_and(|it| it.node == node) {
         let message = format!(
             "{node} has {name} attached without a copy, and can get one only after `shimai volume detach {name}`; an attachment with --migratable does not prevent that"
         );
-        return CatalogError::new(message).next(StorageAction::Detach {
-            volume: name,
-            snapshot: None,
-            from: Some(node),
-        });
+        return Error::new(message).next(StorageAction::Detach { volume: name, snapshot: None, from: Some(node) });
     }
     let message = format!(
         "{node} is a diskless host of {name}, and can get a copy only after `shimai volume remove-copy {name} {node}`"
     );
-    CatalogError::new(message).next(StorageAction::RemoveCopy { volume: name, node })
+    Error::new(message).next(StorageAction::RemoveCopy { volume: name, node })
 }
 
 /// Why each host of a volume cannot take the copy on `old`. The advice to free a diskless host comes only if that can help.
-fn host_objections(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Vec<CatalogError> {
+fn host_objections(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Vec<Error> {
     let diskless = volume.diskless_hosts.keys().map(|node| {
         check_stores(edit.state, node)
             .and_then(|()| check_pool_on(&edit.catalog, copy_pool(volume, Some(old)), node))
@@ -170,7 +164,7 @@ fn host_objections(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> V
             .unwrap_or_else(|| diskless_objection(edit.state, name, node))
     });
     let others = volume.copies.keys().filter(|node| *node != old);
-    diskless.chain(others.map(|node| CatalogError::new(format!("{node} has a copy of {name} already")))).collect()
+    diskless.chain(others.map(|node| Error::new(format!("{node} has a copy of {name} already")))).collect()
 }
 
 /// The best online node for the copy that is now on `old`, and the objections of the nodes that cannot take it.
@@ -180,7 +174,7 @@ pub(super) fn best_replacement(
     volume: &Volume,
     old: &str,
     offers: &NodeOffers,
-) -> (Option<String>, Vec<CatalogError>) {
+) -> (Option<String>, Vec<Error>) {
     let mut candidates = Candidates::find(edit, volume, copy_pool(volume, Some(old)), None, offers);
     candidates.follow_constraints(edit, name);
     let staying = volume.copies.keys().filter(|node| *node != old && !will_leave(edit.state, name, node));
@@ -196,7 +190,7 @@ pub(super) fn best_for_balance(
     old: &str,
     targets: &BTreeMap<&str, usize>,
     offers: &NodeOffers,
-) -> Result<String, CatalogError> {
+) -> Result<String, Error> {
     let configuration = edit.configuration();
     let banned = demands(edit.state, name, edit.now).banned;
     let neighbours = |node: &str| {
@@ -221,13 +215,13 @@ pub(super) fn best_for_balance(
         } else {
             return Ok(node.to_owned());
         };
-        Err(CatalogError::new(message).next(format!("volume show {name}")))
+        Err(Error::new(message).next(format!("volume show {name}")))
     };
     let mut nodes = Vec::from_iter(targets.keys().copied());
     nodes.sort_by_key(|node| (targets[node], neighbours(node)));
     let best = nodes.into_iter().map(check).reduce(|first, next| first.or_else(|error| next.map_err(|_| error)));
     best.unwrap_or_else(|| {
-        Err(CatalogError::of(ErrorKind::Busy, format!("the copies of {name} have changed in the meantime")))
+        Err(Error::of(ErrorKind::Busy, format!("the copies of {name} have changed in the meantime")))
     })
 }
 
@@ -238,7 +232,7 @@ pub(super) fn choose_nodes(
     volume: &Volume,
     snapshot: Option<&Snapshot>,
     offers: &NodeOffers,
-) -> Result<Vec<String>, CatalogError> {
+) -> Result<Vec<String>, Error> {
     let (name, copies, mut nodes) = (&request.name, copy_count(request)?, request.nodes.clone());
     let candidates = Candidates::find(edit, volume, &volume.pool, snapshot, offers);
     for node in &nodes {
@@ -267,10 +261,10 @@ pub(super) fn choose_nodes(
     }
     let offline = offline.join(", ");
     let message = format!("cannot create {name}: {minimum} of its nodes must be online, and these are not: {offline}");
-    Err(CatalogError::of(ErrorKind::Unavailable, message).next("node list"))
+    Err(Error::of(ErrorKind::Unavailable, message).next("node list"))
 }
 
-fn too_few_nodes(name: &str, copies: usize, found: usize, objections: &[CatalogError]) -> CatalogError {
+fn too_few_nodes(name: &str, copies: usize, found: usize, objections: &[Error]) -> Error {
     let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
     let message = match (copies, objections.is_empty()) {
         (1, _) => format!("cannot create {name}: no node can take a copy\n{reasons}"),
@@ -279,9 +273,12 @@ fn too_few_nodes(name: &str, copies: usize, found: usize, objections: &[CatalogE
         (_, true) => format!("cannot create {name}: {copies} copies need {copies} nodes, and the cluster has {found}"),
         (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
     };
-    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.next.clone());
+    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.advice.clone());
     let kind = [ErrorKind::NoSpace, ErrorKind::Unavailable]
         .into_iter()
-        .find(|kind| objections.iter().any(|it| it.kind() == *kind));
-    CatalogError { next, kind, ..CatalogError::new(message) }
+        .find(|kind| objections.iter().any(|it| it.kind == *kind));
+    match kind {
+        Some(kind) => Error::of(kind, message).with_advice(next),
+        None => Error::new(message).with_advice(next),
+    }
 }

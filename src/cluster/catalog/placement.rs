@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use super::{CatalogError, copy_set, volume_service};
+use super::{copy_set, volume_service};
 use crate::configuration::Location;
 use crate::configuration::score::Score;
 use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{Scheduler, effective};
 use crate::state::ClusterState;
 use crate::status::{Status, Timestamp};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// Refuses to change the site of a multi-copy volume to that of `node`, if location constraints ban its promotion on every host there.
 ///
 /// # Errors
 /// The message names the constraint on `node`.
-pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: Timestamp) -> Result<(), CatalogError> {
+pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: Timestamp) -> Result<(), Error> {
     let Some(set) = copy_set(state, name).filter(|set| set.site_of(node) != Some(set.site)) else { return Ok(()) };
     let Some(id) = promotion_ban(state, name, node, now) else { return Ok(()) };
     let mut hosts = set.hosts.keys().filter(|host| set.site_of(host) == set.site_of(node));
@@ -23,7 +24,7 @@ pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: 
         return Ok(());
     }
     let message = format!("cannot move {name} to the site of {node}: the constraint {id} forbids its promotion there");
-    Err(CatalogError::new(message).next(format!("constraint remove {id}")))
+    Err(Error::new(message).next(format!("constraint remove {id}")))
 }
 
 /// The id of an operator's constraint that forbids the promotion of a volume on a node.
@@ -34,7 +35,7 @@ pub(super) fn promotion_ban(state: &ClusterState, name: &str, node: &str, now: T
 }
 
 /// Refuses a copy on a node where a location constraint keeps the volume from running, so that no resync could fill it.
-pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> Result<(), Error> {
     let Some(configuration) = state.configuration() else { return Ok(()) };
     let is_ban = |it: &&Location| {
         it.node == node
@@ -44,8 +45,7 @@ pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> 
                 .is_some_and(|own| effective::primitives(configuration, &it.service).contains(&own))
     };
     let Some(Location { id, .. }) = configuration.locations.iter().find(is_ban) else { return Ok(()) };
-    Err(CatalogError::new(format!("the constraint {id} bans {name} from {node}"))
-        .next(format!("constraint remove {id}")))
+    Err(Error::new(format!("the constraint {id} bans {name} from {node}")).next(format!("constraint remove {id}")))
 }
 
 /// Like [`check_not_banned`], and also refuses a node that a location rule bans at the time `now`.
@@ -54,7 +54,7 @@ pub(super) fn check_new_copy_may_run(
     name: &str,
     node: &str,
     now: Timestamp,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     check_not_banned(state, name, node)?;
     let Some(stored) = state.configuration().filter(|it| !it.location_rules.is_empty()) else { return Ok(()) };
     let (configuration, status) = (effective::compiled(&effective::written(state)), scheduler_status(state));
@@ -65,7 +65,7 @@ pub(super) fn check_new_copy_may_run(
     let id = &rule.id;
     let message =
         format!("the rule {id} bans {name} from {node}; change the attributes of that node, or remove the rule");
-    Err(CatalogError::new(message).next(format!("constraint remove {id}")))
+    Err(Error::new(message).next(format!("constraint remove {id}")))
 }
 
 /// Refuses to stop or move a volume that the scheduler keeps on its node for an obstacle that `counts`.
@@ -74,12 +74,12 @@ pub(super) fn check_no_obstacle(
     name: &str,
     now: Timestamp,
     counts: fn(&StopObstacle) -> bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let configuration = effective::configuration(state);
     let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
     let mut obstacles = StopObstacle::all(&configuration, &scheduler_status(state), now).into_iter().filter(counts);
     let obstacle = obstacles.find(|it| it.storage.contains(&service));
-    obstacle.map_or(Ok(()), |it| Err(CatalogError::of(ErrorKind::InUse, it.to_string())))
+    obstacle.map_or(Ok(()), |it| Err(Error::of(ErrorKind::InUse, it.to_string())))
 }
 
 /// What the constraints demand of a node that is to serve a volume.

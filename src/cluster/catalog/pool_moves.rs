@@ -8,10 +8,11 @@ use super::create::{check_pool, check_pool_on, check_room};
 use super::evacuation::filling;
 use super::holding::Holding;
 use super::{
-    Activity, CatalogError, Edit, Goal, HostMove, NodeOffers, RequestRecord, Volume, holder, is_asynchronous,
-    is_filled, is_online, plan_replace,
+    Activity, Edit, Goal, HostMove, NodeOffers, RequestRecord, Volume, holder, is_asynchronous, is_filled, is_online,
+    plan_replace,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The request that is moving a volume to another pool, if there is one. Its object is the pool.
@@ -44,7 +45,7 @@ pub(super) fn incomplete_copy<'a>(state: &ClusterState, name: &str, volume: &'a 
 ///
 /// # Errors
 /// A node lacks the pool or the room, a copy is not in sync, or an attachment keeps the Primary on its node.
-pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<(), Error> {
     let state = edit.state;
     let volume = edit.state.catalog().volume(name)?;
     check_pool(&edit.catalog, pool)?;
@@ -52,7 +53,7 @@ pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &Node
         let id = other.id;
         let pool = other.object.as_deref().unwrap_or_default();
         let message = format!("{name} is being moved to the pool {pool}; wait for that, or cancel it");
-        return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("operation wait {id:016x}")));
+        return Err(Error::of(ErrorKind::Busy, message).next(format!("operation wait {id:016x}")));
     }
     let nodes = copies_outside(state, name, pool);
     if !nodes.is_empty() {
@@ -66,20 +67,20 @@ pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &Node
     plan_pool_step(edit, name, pool, offers).map(drop)
 }
 
-fn check_is_redundant(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_is_redundant(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), Error> {
     volume.copies.keys().try_for_each(|node| check_copy_is_online(edit, name, node))?;
     if volume.copies.len() == 1 {
         let message = format!("{name} has only one copy, and its new disk must be filled from another");
-        return Err(CatalogError::new(message).next(format!("volume add-copy {name} NODE --pool POOL")));
+        return Err(Error::new(message).next(format!("volume add-copy {name} NODE --pool POOL")));
     }
     if holder(edit.state, name).is_none() {
         let message = format!("{name} has no Primary, and its new disks are filled only while it is served");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     let Some(node) = incomplete_copy(edit.state, name, volume) else { return Ok(()) };
     let message =
         format!("the copy of {name} on {node} is not in sync; try again when it is connected and has resynced");
-    Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")))
+    Err(Error::of(ErrorKind::Busy, message).next(format!("why {name}")))
 }
 
 /// How far a volume is with its move to `pool`. `None` if nothing is left to do.
@@ -101,12 +102,7 @@ pub(super) fn pool_move(state: &ClusterState, name: &str, volume: &Volume, pool:
 ///
 /// # Errors
 /// As for [`plan_replace`].
-pub fn plan_pool_step(
-    edit: &mut Edit<'_>,
-    name: &str,
-    pool: &str,
-    offers: &NodeOffers,
-) -> Result<Option<u64>, CatalogError> {
+pub fn plan_pool_step(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<Option<u64>, Error> {
     let Some(node) = copies_outside(edit.state, name, pool).first().copied() else {
         pool.clone_into(&mut edit.volume(name)?.pool);
         return Ok(None);

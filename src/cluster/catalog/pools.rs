@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{CatalogError, DEFAULT_POOL, Disk, Edit, Pool, PoolKind, PoolUsage, check_name, is_online};
+use super::{DEFAULT_POOL, Disk, Edit, Pool, PoolKind, PoolUsage, check_name, is_online};
 use crate::state::{ClusterState, MemberKind};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// The limit on pools. Each is measured for the metrics.
 const POOLS_MAX: usize = 64;
@@ -64,44 +66,34 @@ pub fn pool_nodes(state: &ClusterState, pool: &Pool) -> Vec<String> {
 ///
 /// # Errors
 /// An argument is invalid, the name or the storage belongs to another pool, or a node is offline.
-pub fn plan_pool(
-    state: &ClusterState,
-    name: &str,
-    kind: &PoolKind,
-    nodes: &[String],
-) -> Result<PoolPlan, CatalogError> {
+pub fn plan_pool(state: &ClusterState, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<PoolPlan, Error> {
     check_name("pool", name)?;
     let (catalog, kind) = (state.catalog(), checked_kind(kind)?);
     if catalog.pool_kind(name).is_some_and(|existing| existing != kind) {
-        return Err(CatalogError::new(format!("pool {name} already exists"))
-            .with_kind(ErrorKind::Conflict)
-            .next("pool list"));
+        return Err(Error::new(format!("pool {name} already exists")).with_kind(ErrorKind::Conflict).next("pool list"));
     }
     let existing = catalog.pools.get(name);
     if existing.is_none() && catalog.pools.len() >= POOLS_MAX {
-        return Err(CatalogError::of(ErrorKind::NoSpace, format!("a cluster can have at most {POOLS_MAX} pools"))
-            .next("pool list"));
+        return Err(
+            Error::of(ErrorKind::NoSpace, format!("a cluster can have at most {POOLS_MAX} pools")).next("pool list")
+        );
     }
     let wanted = Pool { kind, nodes: nodes.iter().cloned().collect() };
     let targets = pool_nodes(state, &wanted);
     if let Some(node) = nodes.iter().find(|node| !targets.contains(node)) {
-        let message = match state.members.contains_key(node) {
-            true => format!("{node} is an arbiter, which has no pools"),
-            false => format!("{node:?} is not a member of this cluster"),
-        };
-        return Err(CatalogError::of(ErrorKind::NotFound, message).next("status"));
+        Object::Node.find(&state.members, node)?;
+        let message = format!("{node} is an arbiter, which has no pools");
+        return Err(Error::of(ErrorKind::NotFound, message).next("status"));
     }
     if let Some(node) = targets.iter().find(|node| !is_online(state, node)) {
         let message = format!("cannot create pool {name} on {node}, which is offline; leave it out with --nodes");
-        return Err(CatalogError::of(ErrorKind::Unavailable, message).next("status"));
+        return Err(Error::of(ErrorKind::Unavailable, message).next("status"));
     }
     let overlaps = |pool: &Pool| {
         is_same_storage(&pool.kind, &wanted.kind) && pool_nodes(state, pool).iter().any(|it| targets.contains(it))
     };
     if let Some((other, _)) = catalog.pools.iter().find(|(other, pool)| *other != name && overlaps(pool)) {
-        return Err(
-            CatalogError::of(ErrorKind::InUse, format!("pool {other} already uses that storage")).next("pool list")
-        );
+        return Err(Error::of(ErrorKind::InUse, format!("pool {other} already uses that storage")).next("pool list"));
     }
     let changes_catalog = existing.is_none_or(|existing| merged_nodes(existing, nodes) != existing.nodes);
     Ok(PoolPlan { kind: wanted.kind, nodes: targets, changes_catalog })
@@ -115,7 +107,7 @@ fn is_same_storage(one: &PoolKind, other: &PoolKind) -> bool {
 ///
 /// # Errors
 /// As [`plan_pool`].
-pub fn create_pool(edit: &mut Edit<'_>, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<(), CatalogError> {
+pub fn create_pool(edit: &mut Edit<'_>, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<(), Error> {
     let kind = plan_pool(edit.state, name, kind, nodes)?.kind;
     let nodes = match edit.catalog.pools.get(name) {
         Some(existing) => merged_nodes(existing, nodes),
@@ -137,9 +129,9 @@ fn merged_nodes(pool: &Pool, added: &[String]) -> BTreeSet<String> {
 ///
 /// # Errors
 /// There is no such pool, it is `default`, or it still has a disk.
-pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError> {
+pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, Error> {
     if name == DEFAULT_POOL {
-        return Err(CatalogError::new("the pool default cannot be deleted; it takes no space while it has no volume"));
+        return Err(Error::new("the pool default cannot be deleted; it takes no space while it has no volume"));
     }
     for volume in edit.catalog.volumes.values_mut().filter(|it| it.pool == name && it.operation.is_none()) {
         // An adopted disk has no pool, and needs the volume's for its snapshots.
@@ -158,7 +150,7 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError
     let users: Vec<&str> = users.map(|(volume, _)| volume.as_str()).collect();
     if !users.is_empty() {
         let message = format!("cannot delete pool {name}, because these volumes use it: {}", users.join(", "));
-        return Err(CatalogError::of(ErrorKind::InUse, message).next("volume list"));
+        return Err(Error::of(ErrorKind::InUse, message).next("volume list"));
     }
     if let Some(tombstone) = edit.catalog.tombstones.values().find(|it| is_inside(&it.disk)) {
         let (node, volume) = (&tombstone.node, &tombstone.disk.volume);
@@ -169,16 +161,14 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError
                 "cannot delete pool {name} until {node} has removed a deleted disk of {volume}; start that node, or run `shimai cluster leave {node}` if it will not return"
             )
         };
-        return Err(CatalogError::of(ErrorKind::Busy, message).next("status"));
+        return Err(Error::of(ErrorKind::Busy, message).next("status"));
     }
-    let missing =
-        || CatalogError::of(ErrorKind::NotFound, format!("there is no pool {}", name.escape_debug())).next("pool list");
-    edit.catalog.pools.remove(name).ok_or_else(missing)
+    edit.catalog.pools.remove(name).ok_or_else(|| Object::Pool.unknown(name, edit.catalog.pools.keys()))
 }
 
-fn checked_kind(kind: &PoolKind) -> Result<PoolKind, CatalogError> {
+fn checked_kind(kind: &PoolKind) -> Result<PoolKind, Error> {
     match kind {
-        PoolKind::Default => Err(CatalogError::usage("a pool needs --dir, --lvm or --lvm-thin")),
+        PoolKind::Default => Err(Error::usage("a pool needs --dir, --lvm or --lvm-thin")),
         PoolKind::Directory { path } => normal_path(path).map(|path| PoolKind::Directory { path }),
         PoolKind::ThinDirectory { path } => normal_path(path).map(|path| PoolKind::ThinDirectory { path }),
         PoolKind::Lvm { group } => check_lvm_name(group).map(|()| kind.clone()),
@@ -187,28 +177,28 @@ fn checked_kind(kind: &PoolKind) -> Result<PoolKind, CatalogError> {
 }
 
 /// Removes `.` and repeated or trailing slashes, so that equal directories have equal paths.
-fn normal_path(path: &str) -> Result<String, CatalogError> {
+fn normal_path(path: &str) -> Result<String, Error> {
     let parts: Vec<&str> = path.split('/').filter(|part| !["", "."].contains(part)).collect();
     let has_bad_character =
         path.contains(|it| shimai_model::text::is_unsafe(it) || it.is_control() || "\"\\".contains(it));
     if !path.starts_with('/') || parts.contains(&"..") || has_bad_character || path.len() > PATH_BYTES_MAX {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "{path:?} cannot be a pool's directory; give an absolute path of at most {PATH_BYTES_MAX} bytes, without \
              `..`, quotes, backslashes or control characters"
         )));
     }
     if matches!(parts.first(), None | Some(&("dev" | "proc" | "sys" | "run"))) {
-        return Err(CatalogError::usage(format!("{path} cannot be a pool's directory; choose a directory on a disk")));
+        return Err(Error::usage(format!("{path} cannot be a pool's directory; choose a directory on a disk")));
     }
     Ok(format!("/{}", parts.join("/")))
 }
 
-fn check_lvm_name(name: &str) -> Result<(), CatalogError> {
+fn check_lvm_name(name: &str) -> Result<(), Error> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "+_.-".contains(it);
     if (1..=LVM_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with(['-', '.']) {
         return Ok(());
     }
-    Err(CatalogError::usage(format!(
+    Err(Error::usage(format!(
         "{name:?} is not a valid LVM name; use at most {LVM_NAME_BYTES_MAX} letters, digits and `+_.-`, and start with \
          a letter or digit"
     )))

@@ -7,13 +7,12 @@ use super::advance::{node_list, undo};
 use super::change::{begin, check_copy_is_online, check_managed, idle_volume, prepared};
 use super::create::{check_name_is_free, check_not_in_files, new_operation};
 use super::description::schedules_mut;
-use super::{
-    Catalog, CatalogError, Disk, Edit, GrantChange, Identity, NodeOffers, OperationKind, Volume, is_online, resources,
-};
+use super::{Catalog, Disk, Edit, GrantChange, Identity, NodeOffers, OperationKind, Volume, is_online, resources};
 use crate::commands::rename::rename_volume;
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The most former names that a volume keeps. Each costs a listing of one directory in every backup with `--keep`.
@@ -26,7 +25,7 @@ const CSI_LABEL: &str = "csi.shimai/name";
 ///
 /// # Errors
 /// The name is invalid or taken, the volume is busy or in use, or one of its hosts is offline.
-pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffers) -> Result<u64, CatalogError> {
+pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffers) -> Result<u64, Error> {
     let volume = idle_volume(edit, name)?;
     check_rename(edit, name, &volume, new)?;
     check_not_in_files(new, offers)?;
@@ -36,7 +35,7 @@ pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffe
         it.volume.as_deref() == Some(name) && it.ended.is_none() && super::request_outcome(edit.state, it).is_none()
     });
     if let Some(request) = running {
-        return Err(CatalogError::busy(name, &request.command));
+        return Err(Error::busy(name, &request.command));
     }
     let mut operation = new_operation(edit, OperationKind::Rename { name: new.into() }, volume.size);
     operation.nodes = prepared(volume.hosts().map(|(node, _)| node));
@@ -44,7 +43,7 @@ pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffe
 }
 
 /// Checks what must hold at the plan and at the commit. Returns the configuration after the commit.
-fn check_rename(edit: &Edit<'_>, name: &str, volume: &Volume, new: &str) -> Result<Configuration, CatalogError> {
+fn check_rename(edit: &Edit<'_>, name: &str, volume: &Volume, new: &str) -> Result<Configuration, Error> {
     check_name_is_free(&edit.catalog, new)?;
     check_has_no_users(edit, name, volume)?;
     for (node, host) in volume.hosts() {
@@ -57,14 +56,14 @@ fn check_rename(edit: &Edit<'_>, name: &str, volume: &Volume, new: &str) -> Resu
         let message = format!(
             "cannot rename {name}: a .res file on {node} defines its adopted disk under that name; move it to a pool first"
         );
-        return Err(CatalogError::new(message).next(format!("volume move-pool {name} {}", volume.pool)));
+        return Err(Error::new(message).next(format!("volume move-pool {name} {}", volume.pool)));
     }
     check_has_no_work(edit, name, volume)?;
     let configuration = edit.configuration();
     let mut services = resources::own_services(&configuration, name, volume);
     let clone = services.last().and_then(|id| tree::root(&configuration.services, id)).map(|root| root.id.clone());
     services.extend(clone.filter(|id| !services.contains(id)));
-    let conflict = |message| CatalogError::of(ErrorKind::Conflict, message).next("status");
+    let conflict = |message| Error::of(ErrorKind::Conflict, message).next("status");
     if effective::volumes(&configuration).values().any(|resource| resource == new) {
         return Err(conflict(format!("cannot rename {name}: a cluster resource runs {new} from .res files")));
     }
@@ -73,8 +72,8 @@ fn check_rename(edit: &Edit<'_>, name: &str, volume: &Volume, new: &str) -> Resu
 }
 
 /// Refuses while something outside the catalog knows the volume by its name.
-fn check_has_no_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    let in_use = |reason: String| CatalogError::of(ErrorKind::InUse, format!("cannot rename {name}: {reason}"));
+fn check_has_no_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), Error> {
+    let in_use = |reason: String| Error::of(ErrorKind::InUse, format!("cannot rename {name}: {reason}"));
     super::attachments::check_not_attached(edit.state, name, |_| true)?;
     super::forwarded_attachments::check_no_reader(name, volume, |_| true)?;
     let services = resources::foreign_users(&edit.configuration(), name, volume);
@@ -93,7 +92,7 @@ fn check_has_no_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<()
 }
 
 /// Refuses while a node works on the volume, because that work reports its result under the old name.
-fn check_has_no_work(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_has_no_work(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), Error> {
     super::resync_snapshots::check_snapshots_are_finished(name, volume)?;
     if volume.restore.is_some() || volume.restore_intent.is_some() {
         return Err(busy(name, "a restore has not finished"));
@@ -121,9 +120,9 @@ fn check_has_no_work(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(),
     }
 }
 
-fn busy(name: &str, reason: &str) -> CatalogError {
+fn busy(name: &str, reason: &str) -> Error {
     let message = format!("cannot rename {name} yet: {reason}; try again when that has ended");
-    CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}"))
+    Error::of(ErrorKind::Busy, message).next(format!("why {name}"))
 }
 
 /// Commits a rename whose volume has stopped. `volume` is a copy of the record without its operation.

@@ -13,11 +13,11 @@ use super::create::{check_room, is_finished};
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::users::replace_contents;
 use super::{
-    BackupSeries, Catalog, CatalogError, Edit, ImportIntent, NewestBackup, NodeOffers, Restore, RestoreIntent,
-    RestoreStage, SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot, delete_snapshot, holder,
-    request_snapshot,
+    BackupSeries, Catalog, Edit, ImportIntent, NewestBackup, NodeOffers, Restore, RestoreIntent, RestoreStage,
+    SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot, delete_snapshot, holder, request_snapshot,
 };
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::ids::CheckpointId;
 
@@ -44,7 +44,7 @@ pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node:
 ///
 /// # Errors
 /// The volume does not exist.
-pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Result<(), CatalogError> {
+pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Result<(), Error> {
     let volume = edit.volume(name)?;
     volume.registered_backup = volume.registered_backup.max(checkpoint);
     if let Some(all) = &mut volume.backup_series {
@@ -57,12 +57,7 @@ pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Resu
 ///
 /// # Errors
 /// The volume does not exist.
-pub fn register_backup_in_series(
-    edit: &mut Edit<'_>,
-    name: &str,
-    series: u64,
-    checkpoint: u64,
-) -> Result<(), CatalogError> {
+pub fn register_backup_in_series(edit: &mut Edit<'_>, name: &str, series: u64, checkpoint: u64) -> Result<(), Error> {
     let volume = edit.volume(name)?;
     let mut all = backup_series(volume);
     let earlier = all.highest.iter().position(|(id, _)| *id == series).map(|at| all.highest.remove(at).1);
@@ -127,9 +122,9 @@ fn absent_source<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a Source
 ///
 /// # Errors
 /// The volume does not exist, was not filled from a backup, or this cluster has the volume of that backup.
-pub fn adopt_backups(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+pub fn adopt_backups(edit: &mut Edit<'_>, name: &str) -> Result<(), Error> {
     let Some(id) = absent_source(&edit.catalog, edit.catalog.volume(name)?).map(|source| source.volume_id) else {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "{name} was not filled from the backup of a volume that this cluster lacks; omit --adopt-backups"
         )));
     };
@@ -201,9 +196,9 @@ pub fn restore_snapshot(volume: &Volume) -> Option<&String> {
 ///
 /// # Errors
 /// The volume does not exist, is busy or attached, or has another Primary.
-pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) -> Result<u64, CatalogError> {
+pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) -> Result<u64, Error> {
     if let Some(operation) = &edit.volume(name)?.operation {
-        return Err(CatalogError::busy(name, operation.kind.command()));
+        return Err(Error::busy(name, operation.kind.command()));
     }
     check_not_attached(edit.state, name, |_| true)?;
     super::kept_snapshots::check_has_data(&edit.catalog, name)?;
@@ -228,11 +223,7 @@ pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) 
 ///
 /// # Errors
 /// The restore has ended, or the snapshot is refused.
-pub fn request_restore_snapshot(
-    edit: &mut Edit<'_>,
-    name: &str,
-    id: u64,
-) -> Result<Option<(String, u64)>, CatalogError> {
+pub fn request_restore_snapshot(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<Option<(String, u64)>, Error> {
     if current(edit, name, id)?.stage != RestoreStage::Saving {
         return Ok(None);
     }
@@ -249,7 +240,7 @@ pub fn request_restore_snapshot(
 ///
 /// # Errors
 /// The restore has ended.
-pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), Error> {
     current(edit, name, id)?.stage = RestoreStage::Writing;
     Ok(())
 }
@@ -258,7 +249,7 @@ pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<
 ///
 /// # Errors
 /// Another writer has taken over, or the Primary has changed.
-pub fn finish_restore(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+pub fn finish_restore(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), Error> {
     let (record, mut volume) = (current(edit, name, id)?.clone(), edit.volume(name)?.clone());
     if record.stage == RestoreStage::Undoing {
         edit.event(StorageKind::RolledBack, name, &record.node, restore_snapshot(&volume).map_or("", String::as_str));
@@ -297,25 +288,25 @@ pub fn take_over_restore(
 }
 
 /// Refuses a snapshot of half-restored data. An operator may take one of an incomplete volume, to clone what is left.
-pub(super) fn check_allows_snapshot(name: &str, volume: &Volume, is_scheduled: bool) -> Result<(), CatalogError> {
+pub(super) fn check_allows_snapshot(name: &str, volume: &Volume, is_scheduled: bool) -> Result<(), Error> {
     match &volume.restore {
-        Some(it) if is_scheduled || it.stage != RestoreStage::Incomplete => Err(CatalogError::busy(name, "restore")),
+        Some(it) if is_scheduled || it.stage != RestoreStage::Incomplete => Err(Error::busy(name, "restore")),
         _ => Ok(()),
     }
 }
 
 /// Refuses to delete the snapshot that would undo a running restore.
-pub(super) fn check_snapshot_is_spare(name: &str, volume: &Volume, snapshot: u64) -> Result<(), CatalogError> {
+pub(super) fn check_snapshot_is_spare(name: &str, volume: &Volume, snapshot: u64) -> Result<(), Error> {
     match &volume.restore {
         Some(it) if it.snapshot == Some(snapshot) && it.stage != RestoreStage::Incomplete => {
-            Err(CatalogError::busy(name, "restore"))
+            Err(Error::busy(name, "restore"))
         }
         _ => Ok(()),
     }
 }
 
 /// The record of the restore `id`, while its node is still the Primary.
-fn current<'e>(edit: &'e mut Edit<'_>, name: &str, id: u64) -> Result<&'e mut Restore, CatalogError> {
+fn current<'e>(edit: &'e mut Edit<'_>, name: &str, id: u64) -> Result<&'e mut Restore, Error> {
     let primary = holder(edit.state, name);
     edit.volume(name)?
         .restore
@@ -324,8 +315,8 @@ fn current<'e>(edit: &'e mut Edit<'_>, name: &str, id: u64) -> Result<&'e mut Re
         .ok_or_else(|| superseded(name))
 }
 
-fn superseded(name: &str) -> CatalogError {
-    CatalogError::of(
+fn superseded(name: &str) -> Error {
+    Error::of(
         ErrorKind::Conflict,
         format!("the restore of {name} has ended, because its connection was lost or the Primary has changed"),
     )

@@ -9,10 +9,9 @@
 
 use super::copy_set::{discarding_force, last_forced_epoch};
 use super::create::is_finished;
-use super::{
-    CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Volume, copy_set, delete_snapshot,
-};
+use super::{Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Volume, copy_set, delete_snapshot};
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The start of the names of the snapshots that last only for one resync.
@@ -55,7 +54,7 @@ fn resync_snapshot_name(state: &ClusterState, volume: &str, node: &str) -> Optio
 ///
 /// # Errors
 /// The volume has too many snapshots, or a clone is reading the older one.
-pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part: &Disk) -> Result<bool, CatalogError> {
+pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part: &Disk) -> Result<bool, Error> {
     let Some(name) = due_resync_snapshot(edit.state, volume, node) else { return Ok(false) };
     if edit.volume(volume)?.snapshots.contains_key(&name) {
         delete_snapshot(edit, volume, &name)?;
@@ -65,7 +64,7 @@ pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part
     // Each copy has at most one snapshot for a resync, so those may exceed the limit.
     if entry.snapshots.len() >= SNAPSHOTS_MAX && !name.starts_with(RESYNC_PREFIX) {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
-        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
+        return Err(Error::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
     }
     let parts = [(node.to_owned(), SnapshotPart { disk: part.clone(), incarnation, ..SnapshotPart::default() })].into();
     let snapshot = Snapshot { id, at, size: entry.size, state: SnapshotState::Taken, parts, ..Snapshot::default() };
@@ -74,17 +73,16 @@ pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part
 }
 
 /// Refuses a change of a volume that has an unfinished snapshot. The error is transient if only a resync waits for that.
-pub(super) fn check_snapshots_are_finished(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_snapshots_are_finished(name: &str, volume: &Volume) -> Result<(), Error> {
     let mut result = Ok(());
     for (snapshot, record) in volume.snapshots.iter().filter(|(_, record)| !is_finished(record)) {
         let has_prefix = [RESYNC_PREFIX, FORCE_PREFIX].iter().any(|prefix| snapshot.starts_with(prefix));
         let node = record.parts.keys().find(|node| volume.is_multi_copy && has_prefix && snapshot.ends_with(*node));
-        let Some(node) = node else { return Err(CatalogError::busy(name, "snapshot create")) };
+        let Some(node) = node else { return Err(Error::busy(name, "snapshot create")) };
         let message = format!(
             "cannot change {name}: {node} is still taking the snapshot {name}@{snapshot} before its resync; check the pool there, and try again"
         );
-        result =
-            Err(CatalogError { is_transient: true, ..CatalogError::new(message).next(format!("volume show {name}")) });
+        result = Err(Error::new(message).next(format!("volume show {name}")).transient());
     }
     result
 }

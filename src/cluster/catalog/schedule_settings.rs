@@ -4,7 +4,8 @@
 
 use super::schedules::{DAY_SECONDS, covered, snapshot_schedules_of, source_schedule};
 use super::snapshot_groups::check_group;
-use super::{Catalog, CatalogError, Edit, JobKind, Schedule, ScheduleId, check_name, parse_time_of_day};
+use super::{Catalog, Edit, JobKind, Schedule, ScheduleId, check_name, parse_time_of_day};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The longest interval: a leap year.
@@ -47,14 +48,14 @@ pub struct ScheduleSettings {
 
 impl ScheduleSettings {
     /// Returns `schedule` with these settings. A new schedule has the interval 0.
-    fn applied_to(self, job: JobKind, mut schedule: Schedule) -> Result<Schedule, CatalogError> {
+    fn applied_to(self, job: JobKind, mut schedule: Schedule) -> Result<Schedule, Error> {
         if let Some(text) = &self.at {
-            let invalid = || CatalogError::usage("--at needs a time of day in UTC, such as 02:30");
+            let invalid = || Error::usage("--at needs a time of day in UTC, such as 02:30");
             schedule.at_seconds = Some(parse_time_of_day(text).ok_or_else(invalid)?);
         }
         let every = self.every_seconds.or(Some(schedule.every_seconds).filter(|old| *old > 0));
         let Some(every) = every.or(schedule.at_seconds.map(|_| DAY_SECONDS)) else {
-            return Err(CatalogError::usage("a new schedule needs --every INTERVAL"));
+            return Err(Error::usage("a new schedule needs --every INTERVAL"));
         };
         if self.directory.is_some() && self.directory != schedule.directory {
             (schedule.last_check, schedule.has_damaged_chain) = (None, false);
@@ -84,7 +85,7 @@ pub fn change_schedule(
     volume: &str,
     id: &ScheduleId,
     settings: &ScheduleSettings,
-) -> Result<Schedule, CatalogError> {
+) -> Result<Schedule, Error> {
     let old = edit.catalog.volume(volume)?.schedule(id).cloned();
     let old = old.unwrap_or_else(|| Schedule { created: edit.now, ..Schedule::default() });
     let new = settings.clone().applied_to(id.job, old)?;
@@ -106,9 +107,9 @@ pub fn shortens_retention(old: &Schedule, new: &Schedule) -> bool {
 ///
 /// # Errors
 /// There is no such volume or schedule.
-pub fn remove_schedule(edit: &mut Edit<'_>, volume: &str, id: &ScheduleId) -> Result<(), CatalogError> {
+pub fn remove_schedule(edit: &mut Edit<'_>, volume: &str, id: &ScheduleId) -> Result<(), Error> {
     let missing = || {
-        CatalogError::of(ErrorKind::NotFound, format!("{volume} has no {} schedule", id.to_string().escape_debug()))
+        Error::of(ErrorKind::NotFound, format!("{volume} has no {} schedule", id.to_string().escape_debug()))
             .next("schedule list")
     };
     edit.volume(volume)?.remove_schedule(id).map(drop).ok_or_else(missing)
@@ -123,8 +124,8 @@ pub fn new_schedule(
     every_seconds: u64,
     keep: Option<u32>,
     directory: Option<String>,
-) -> Result<Schedule, CatalogError> {
-    let refuse = |message: &str| Err(CatalogError::usage(message));
+) -> Result<Schedule, Error> {
+    let refuse = |message: &str| Err(Error::usage(message));
     if !(1..=INTERVAL_SECONDS_MAX).contains(&every_seconds) {
         return refuse("--every must be between 1 second and 366 days");
     }
@@ -161,9 +162,9 @@ fn has_backup_options(schedule: &Schedule) -> bool {
 }
 
 /// Checks the settings that [`new_schedule`] does not know.
-fn check_settings(id: &ScheduleId, schedule: &Schedule) -> Result<(), CatalogError> {
+fn check_settings(id: &ScheduleId, schedule: &Schedule) -> Result<(), Error> {
     id.name.iter().chain(&schedule.from_snapshot).try_for_each(|name| check_name("schedule", name))?;
-    let (refuse, every) = (|message: &str| Err(CatalogError::usage(message)), schedule.every_seconds);
+    let (refuse, every) = (|message: &str| Err(Error::usage(message)), schedule.every_seconds);
     if id.name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
         refuse(&format!("a name may have at most {NAME_BYTES_MAX} bytes"))
     } else if schedule.at_seconds.is_some() && !every.is_multiple_of(DAY_SECONDS) && !DAY_SECONDS.is_multiple_of(every)
@@ -185,8 +186,8 @@ fn check_settings(id: &ScheduleId, schedule: &Schedule) -> Result<(), CatalogErr
     }
 }
 
-fn check_beside_others(catalog: &Catalog, volume: &str, id: &ScheduleId, new: &Schedule) -> Result<(), CatalogError> {
-    let refuse = |kind, message: String| Err(CatalogError::of(kind, message).next("schedule list"));
+fn check_beside_others(catalog: &Catalog, volume: &str, id: &ScheduleId, new: &Schedule) -> Result<(), Error> {
+    let refuse = |kind, message: String| Err(Error::of(kind, message).next("schedule list"));
     let others: Vec<_> =
         catalog.volume(volume)?.all_schedules().filter(|(it, _)| it.job == id.job && it != id).collect();
     if others.len() >= SCHEDULES_MAX {

@@ -7,13 +7,12 @@ use super::advice::StorageAction;
 use super::change::{check_managed, idle_volume};
 use super::create::{check_address, check_mount_point_is_free, new_mount};
 use super::writers::record_writer;
-use super::{
-    CatalogError, ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources,
-};
+use super::{ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources};
 use crate::configuration::dependencies::{Dependencies, ResourceIndex};
 use crate::configuration::option_value::quoted;
 use crate::configuration::tree;
 use crate::scheduler::{effective, volume_users};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// What the Primary has found at the beginning of a volume.
@@ -36,7 +35,7 @@ pub fn plan_mount(
     name: &str,
     (directory, fs): (&str, Option<&str>),
     may_format: bool,
-) -> Result<Option<u64>, CatalogError> {
+) -> Result<Option<u64>, Error> {
     let (volume, configuration) = (idle_volume(edit, name)?, edit.configuration());
     let request = NewVolume { mount: Some(directory.into()), fs: fs.map(str::to_owned), ..NewVolume::default() };
     // The smallest size is that of a new file system.
@@ -53,14 +52,14 @@ pub fn plan_mount(
             let message = format!("{name} has a mount at {} already", existing.directory);
             let users = resources::foreign_users(&configuration, name, &volume);
             let next = directory_advice(name, &mount.directory, &users);
-            return Err(CatalogError::of(ErrorKind::Conflict, message).next(next));
+            return Err(Error::of(ErrorKind::Conflict, message).next(next));
         }
         let message = format!("{name} has a mount at {} already; remove that first", existing.directory);
-        return Err(CatalogError::of(ErrorKind::Conflict, message).next(StorageAction::RemoveMount { volume: name }));
+        return Err(Error::of(ErrorKind::Conflict, message).next(StorageAction::RemoveMount { volume: name }));
     }
     if let Some(user) = volume_users::uses(&configuration).into_iter().find(|it| it.resource == name) {
         let message = format!("cannot mount {name}: it is in use by the cluster resource {}", user.user);
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", user.user)));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {}", user.user)));
     }
     record_writer(edit, name)?;
     check_managed(edit, name, &volume)?;
@@ -100,14 +99,9 @@ pub fn record_contents(edit: &mut Edit<'_>, name: &str, id: u64, contents: &Volu
     volume.mount = judged.ok();
 }
 
-fn judge_contents(
-    name: &str,
-    mount: Mount,
-    check: ContentsCheck,
-    found: &VolumeContents,
-) -> Result<Mount, CatalogError> {
+fn judge_contents(name: &str, mount: Mount, check: ContentsCheck, found: &VolumeContents) -> Result<Mount, Error> {
     let is_wanted = |fs: &str| fs == mount.fs || check.accepts_any_fs && ["ext4", "xfs"].contains(&fs);
-    Err(CatalogError::new(match found {
+    Err(Error::new(match found {
         VolumeContents::Blank if check.may_format => return Ok(mount),
         VolumeContents::Signature(fs) if is_wanted(fs) => {
             // The volume may be a clone, which XFS does not mount beside its source.
@@ -126,7 +120,7 @@ fn judge_contents(
 ///
 /// # Errors
 /// Another cluster resource needs the mount, or the volume is busy or cannot be stopped.
-pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), Error> {
     if edit.volume(name)?.mount.is_some() {
         delete_service(edit, name, &mount_service(name))?;
         edit.volume(name)?.mount = None;
@@ -138,7 +132,7 @@ pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError>
 ///
 /// # Errors
 /// The address is invalid or taken, another cluster resource needs the old one, or the volume is busy.
-pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> Result<(), CatalogError> {
+pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> Result<(), Error> {
     match (edit.volume(name)?.vip.clone(), address) {
         (None, None) => return Ok(()),
         (Some(old), Some(new)) if old == new => {
@@ -151,7 +145,7 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
         (Some(old), Some(new)) => {
             let message = format!("{name} has the address {old} already");
             let next = format!("resource update {} address={}", address_service(name), quoted(new));
-            return Err(CatalogError::of(ErrorKind::Conflict, message).next(next));
+            return Err(Error::of(ErrorKind::Conflict, message).next(next));
         }
         (None, Some(new)) => {
             let configuration = edit.configuration();
@@ -172,15 +166,15 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
 }
 
 /// The refusal for a mount or an address that the catalog has and the configuration lacks.
-fn missing_service(name: &str, id: &str, option: &str) -> CatalogError {
+fn missing_service(name: &str, id: &str, option: &str) -> Error {
     let message = format!(
         "the cluster resource {id} was deleted; run `shimai volume set {name} {option}`, and repeat this command"
     );
-    CatalogError::of(ErrorKind::Conflict, message)
+    Error::of(ErrorKind::Conflict, message)
 }
 
 /// Deletes one of the volume's own cluster resources, unless an operator has deleted or changed it.
-fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), CatalogError> {
+fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), Error> {
     let (volume, written) = (idle_volume(edit, name)?, edit.configuration());
     if !resources::own_services(&written, name, &volume).iter().any(|own| own == id) {
         return Ok(());
@@ -192,7 +186,7 @@ fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), Catal
     let mut others = tree::all(&compiled.services).into_iter().map(|it| it.id.as_str()).filter(|other| *other != id);
     if let Some(user) = others.find(|other| graphs.iter().any(|graph| graph.needed_by(&[*other]).contains(id))) {
         let message = format!("cannot remove {id}: the cluster resource {user} depends on it");
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {user}")));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {user}")));
     }
     let command = format!("resource delete {id}");
     edit.configure(&command, &command)

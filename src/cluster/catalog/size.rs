@@ -1,6 +1,6 @@
 //! The sizes of volumes as operators write and read them.
 
-use super::CatalogError;
+use shimai_model::Error;
 pub use shimai_model::units::format_size;
 use shimai_model::units::{BLOCK_BYTES, SIZE_UNITS};
 
@@ -17,18 +17,18 @@ const DIGITS_MAX: usize = 20;
 ///
 /// # Errors
 /// The text has no unit, is no size, or is outside 128 KiB to 1 PiB.
-pub fn parse_size(text: &str) -> Result<u64, CatalogError> {
+pub fn parse_size(text: &str) -> Result<u64, Error> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = format!("{whole}{fraction}").parse::<u128>().ok().filter(|_| number.len() <= DIGITS_MAX);
     if digits.is_some() && unit.is_empty() {
-        return Err(CatalogError::usage(format!("the size {text} needs a unit, such as {text}M or {text}G")));
+        return Err(Error::usage(format!("the size {text} needs a unit, such as {text}M or {text}G")));
     }
     let unit = unit.trim_start().to_ascii_uppercase();
     let exponent =
         SIZE_UNITS.iter().find(|(letter, _)| matches!(unit.strip_prefix(letter), Some("" | "B" | "I" | "IB")));
     let Some((digits, (_, exponent))) = digits.zip(exponent) else {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "invalid size {text:?}: expected a number with the unit K, M, G, T or P (powers of 1024), such as 10G"
         )));
     };
@@ -37,10 +37,10 @@ pub fn parse_size(text: &str) -> Result<u64, CatalogError> {
 }
 
 /// Checks a size against the limits, and rounds it up to 4 KiB.
-pub(super) fn checked_size(bytes: u64) -> Result<u64, CatalogError> {
+pub(super) fn checked_size(bytes: u64) -> Result<u64, Error> {
     match (SIZE_MIN..=SIZE_MAX).contains(&bytes) {
         true => Ok(bytes.next_multiple_of(BLOCK_BYTES)),
-        false => Err(CatalogError::usage("the size of a volume must be between 128 KiB and 1 PiB")),
+        false => Err(Error::usage("the size of a volume must be between 128 KiB and 1 PiB")),
     }
 }
 

@@ -5,7 +5,8 @@
 //!
 //! Invariant: if one snapshot of a group fails, the others are removed in the same transaction.
 
-use super::{Catalog, CatalogError, Edit, ScheduleId, Snapshot, SnapshotGroup, holder, request_snapshot};
+use super::{Catalog, Edit, ScheduleId, Snapshot, SnapshotGroup, holder, request_snapshot};
+use shimai_model::Error;
 
 /// The most volumes in a group. All their records are in one log entry, and each waits for the slowest.
 const GROUP_VOLUMES_MAX: usize = 16;
@@ -21,7 +22,7 @@ pub fn request_snapshots(
     with: &[String],
     name: &str,
     schedule: Option<&ScheduleId>,
-) -> Result<Vec<(String, u64)>, CatalogError> {
+) -> Result<Vec<(String, u64)>, Error> {
     check_group(&edit.catalog, volume, with)?;
     let volumes: Vec<String> = std::iter::once(volume.to_owned()).chain(with.iter().cloned()).collect();
     let mut group = None;
@@ -50,14 +51,14 @@ pub fn group_members<'a>(catalog: &'a Catalog, snapshot: &Snapshot) -> Vec<(Stri
 }
 
 /// Checks the argument of `--with`.
-pub(super) fn check_group(catalog: &Catalog, volume: &str, with: &[String]) -> Result<(), CatalogError> {
+pub(super) fn check_group(catalog: &Catalog, volume: &str, with: &[String]) -> Result<(), Error> {
     if with.len() >= GROUP_VOLUMES_MAX {
-        return Err(CatalogError::usage(format!("a snapshot can cover at most {GROUP_VOLUMES_MAX} volumes")));
+        return Err(Error::usage(format!("a snapshot can cover at most {GROUP_VOLUMES_MAX} volumes")));
     }
     for (index, name) in with.iter().enumerate() {
         catalog.volume(name)?;
         if name == volume || with[..index].contains(name) {
-            return Err(CatalogError::usage(format!("the volume {name} is named twice")));
+            return Err(Error::usage(format!("the volume {name} is named twice")));
         }
     }
     Ok(())

@@ -6,9 +6,10 @@
 use super::create::{is_finished, room_for_disk};
 use super::snapshot_holds::is_held;
 use super::{
-    Catalog, CatalogError, Edit, PoolUsage, SNAPSHOTS_MAX, Snapshot, SnapshotSeries, Volume, claimed_by, copy_pool,
-    delete_snapshot, format_size, group_members,
+    Catalog, Edit, PoolUsage, SNAPSHOTS_MAX, Snapshot, SnapshotSeries, Volume, claimed_by, copy_pool, delete_snapshot,
+    format_size, group_members,
 };
+use shimai_model::Error;
 
 /// From this usage of a thin pool, at which the health has a warning, the number of scheduled snapshots stops growing.
 const THIN_PERCENT_HIGH: u8 = 80;
@@ -176,12 +177,12 @@ impl SnapshotRetention {
 
     /// Deletes one more snapshot if the schedule stands in the way of a rollback, and returns the error that the run
     /// reports for that. The caller measures the pools again and repeats the call until it returns `None`.
-    pub fn make_room(&self, edit: &mut Edit<'_>, pools: &[PoolChange]) -> Option<CatalogError> {
+    pub fn make_room(&self, edit: &mut Edit<'_>, pools: &[PoolChange]) -> Option<Error> {
         let (record, _) = self.find(&edit.catalog)?;
         let over_limit = self.beyond_limit(&edit.catalog, record);
         let (name, message) =
             over_limit.or_else(|| pools.iter().find_map(|pool| self.beyond_room(&edit.catalog, record, pool)))?;
-        delete_with_group(edit, &self.volume, &name).then(|| CatalogError::new(message))
+        delete_with_group(edit, &self.volume, &name).then(|| Error::new(message))
     }
 
     /// The snapshot to delete so that a rollback can save the data that it replaces, and the message.

@@ -13,13 +13,15 @@ use super::create::is_finished;
 use super::resync_snapshots::{RESYNC_PREFIX, check_snapshots_are_finished};
 use super::tombstones::Cause;
 use super::{
-    CatalogError, Disk, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState,
-    check_name, copy_set, group_members, has_lost_disk, holder, is_in_sync, is_online,
+    Disk, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
+    copy_set, group_members, has_lost_disk, holder, is_in_sync, is_online,
 };
 use crate::state::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
 use crate::status::Timestamp;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// What the holder has observed while it captured a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,12 +42,7 @@ pub struct Capture {
 ///
 /// # Errors
 /// The name is invalid or in use, the volume is busy or not served, or it has too many snapshots.
-pub fn request_snapshot(
-    edit: &mut Edit<'_>,
-    volume: &str,
-    name: &str,
-    is_scheduled: bool,
-) -> Result<u64, CatalogError> {
+pub fn request_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str, is_scheduled: bool) -> Result<u64, Error> {
     check_name("snapshot", name)?;
     super::kept_snapshots::check_has_data(&edit.catalog, volume)?;
     // A pair can get more copies later.
@@ -53,12 +50,12 @@ pub fn request_snapshot(
     if name.strip_prefix(RESYNC_PREFIX).is_some_and(is_reserved) {
         let message =
             format!("invalid snapshot name {name:?}: the cluster deletes snapshots that begin with {RESYNC_PREFIX}");
-        return Err(CatalogError::usage(message));
+        return Err(Error::usage(message));
     }
     let (state, record) = (edit.state, edit.catalog.volume(volume)?.clone());
     if record.snapshots.contains_key(name) {
         let message = format!("the snapshot {volume}@{name} already exists");
-        return Err(CatalogError::of(ErrorKind::Exists, message).next(format!("snapshot list {volume}")));
+        return Err(Error::of(ErrorKind::Exists, message).next(format!("snapshot list {volume}")));
     }
     let busy_with = match &record.operation {
         Some(operation) => Some(operation.kind.command()),
@@ -69,19 +66,19 @@ pub fn request_snapshot(
         None => None,
     };
     if let Some(command) = busy_with {
-        return Err(CatalogError::busy(volume, command));
+        return Err(Error::busy(volume, command));
     }
     super::restores::check_allows_snapshot(volume, &record, is_scheduled)?;
     check_snapshots_are_finished(volume, &record)?;
     if record.snapshots.len() >= SNAPSHOTS_MAX {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
-        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
+        return Err(Error::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
     }
     let Some(primary) = holder(state, volume).filter(|node| is_online(state, node)) else {
         // The Primary follows a migratable attachment at a time that the caller cannot know.
         let is_migratable = record.attachment.as_ref().is_some_and(|it| it.forwarding.is_some());
-        let error = CatalogError::new(no_primary(volume)).with_kind(ErrorKind::Refused).next(format!("why {volume}"));
-        return Err(CatalogError { is_transient: is_migratable && holder(state, volume).is_none(), ..error });
+        let error = Error::new(no_primary(volume)).with_kind(ErrorKind::Refused).next(format!("why {volume}"));
+        return Err(error.transient_if(is_migratable && holder(state, volume).is_none()));
     };
     // Writes would stay paused until a copy in another site has confirmed them.
     let is_near = |node: &str| copy_set(state, volume).is_none_or(|set| set.site_of(node) == set.site_of(primary));
@@ -97,7 +94,7 @@ pub fn request_snapshot(
         let pool = copy.disk.pool.as_ref().unwrap_or(&record.pool);
         if !edit.catalog.has_pool_on(pool, node) {
             let message = format!("the snapshots of {volume} need the pool {pool}, which {node} does not have");
-            return Err(CatalogError::new(message).next("pool list"));
+            return Err(Error::new(message).next("pool list"));
         }
         // A layer is found by the name of its file, which must begin like that of its parent.
         let newest = record.snapshots.values().filter_map(|it| Some((it.order(), &it.parts.get(node)?.disk)));
@@ -111,7 +108,7 @@ pub fn request_snapshot(
     }
     if snapshot.parts.is_empty() {
         let message = format!("{volume} has no copy that is online and in sync");
-        return Err(CatalogError::new(message).next(format!("why {volume}")));
+        return Err(Error::new(message).next(format!("why {volume}")));
     }
     let (id, record) = (snapshot.id, edit.volume(volume)?);
     record.snapshots.insert(name.into(), snapshot);
@@ -123,13 +120,13 @@ pub fn request_snapshot(
 ///
 /// # Errors
 /// The snapshot is gone or has begun, or the node does not hold the grant.
-pub fn begin_snapshot(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str) -> Result<(Snapshot, u64), CatalogError> {
+pub fn begin_snapshot(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str) -> Result<(Snapshot, u64), Error> {
     let state = edit.state;
     let grant = held_epoch(state, volume, node).zip(state.start_of(node));
     let snapshot =
         find(edit, volume, id).map(|(_, snapshot)| snapshot).filter(|it| it.state == SnapshotState::Requested);
     let Some((snapshot, (epoch, incarnation))) = snapshot.zip(grant) else {
-        return Err(CatalogError::new(primary_changed(volume)));
+        return Err(Error::new(primary_changed(volume)));
     };
     snapshot.state = SnapshotState::Taking { node: node.into(), incarnation };
     Ok((snapshot.clone(), epoch))
@@ -187,10 +184,8 @@ pub fn record_part(edit: &mut Edit<'_>, volume: &str, disk: DiskId, outcome: &Re
 ///
 /// # Errors
 /// There is no such snapshot, or a clone or rollback is reading it.
-pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<Snapshot, CatalogError> {
-    let Some(snapshot) = edit.catalog.volume(volume)?.snapshots.get(name).cloned() else {
-        return Err(CatalogError::no_snapshot(volume, name));
-    };
+pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<Snapshot, Error> {
+    let snapshot = Object::Snapshot(volume).find(&edit.catalog.volume(volume)?.snapshots, name)?.clone();
     super::restores::check_snapshot_is_spare(volume, edit.catalog.volume(volume)?, snapshot.id)?;
     super::forwarded_attachments::check_no_reader(volume, edit.catalog.volume(volume)?, |it| {
         it.snapshot() == Some(name)
@@ -198,7 +193,7 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
     if let Some(reader) = edit.catalog.reader_of(&snapshot) {
         let message =
             format!("the snapshot {volume}@{name} is being copied to {reader}; try again when that has finished");
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {reader}")));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("volume show {reader}")));
     }
     edit.volume(volume)?.snapshots.remove(name);
     for (node, disk) in snapshot.disks() {

@@ -10,10 +10,11 @@ use super::absent_hosts::{backlog_step, defer_missed_resize, record_backlog_step
 use super::advance::{advance, undo};
 use super::returning_disks::{ReturningDisk, record_return};
 use super::{
-    Catalog, CatalogError, Disk, Edit, Failure, Identity, MountState, Operation, OperationKind, Progress, Source,
-    Stage, StoppedDisk, Volume, change, holder, is_node, resources,
+    Catalog, Disk, Edit, Failure, Identity, MountState, Operation, OperationKind, Progress, Source, Stage, StoppedDisk,
+    Volume, change, holder, is_node, resources,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 
 /// A piece of work on one node for one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -299,12 +300,11 @@ fn record_format(edit: &mut Edit<'_>, node: &str, name: &str) {
 ///
 /// # Errors
 /// [`Step::Format`] is not due on the node, so the node must not format.
-pub fn begin_format(edit: &mut Edit<'_>, node: &str, volume: &str) -> Result<(), CatalogError> {
+pub fn begin_format(edit: &mut Edit<'_>, node: &str, volume: &str) -> Result<(), Error> {
     let is_due =
         steps_in(edit.state, &edit.catalog, node, volume).iter().any(|step| matches!(step, Step::Format { .. }));
     let mount = edit.volume(volume)?.mount.as_mut().filter(|mount| is_due && mount.check.is_none());
-    let mount =
-        mount.ok_or_else(|| CatalogError::new(format!("{volume} no longer needs a file system from {node}")))?;
+    let mount = mount.ok_or_else(|| Error::new(format!("{volume} no longer needs a file system from {node}")))?;
     mount.format_attempt += 1;
     mount.formatted_by = Some(node.into());
     Ok(())

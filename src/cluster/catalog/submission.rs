@@ -6,10 +6,12 @@
 //! stored in the request's record, and is free again when the request has failed or its record has expired. The record of a
 //! request that destroys data expires after a day at the earliest.
 
-use super::{Catalog, CatalogError, Edit, Goal, RequestKey, RequestRecord};
+use super::{Catalog, Edit, Goal, RequestKey, RequestRecord};
 use crate::state::timeline::StorageKind;
 use crate::status::Timestamp;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// The longest idempotency key. A name of the Container Storage Interface has up to 128 bytes.
 const KEY_BYTES_MAX: usize = 256;
@@ -91,12 +93,10 @@ impl Submission {
     ///
     /// # Errors
     /// The key is invalid, or belongs to a different request.
-    pub fn repetition(&self, catalog: &Catalog) -> Result<Option<Repetition>, CatalogError> {
+    pub fn repetition(&self, catalog: &Catalog) -> Result<Option<Repetition>, Error> {
         let Some(own @ RequestKey { text: key, .. }) = &self.record.key else { return Ok(None) };
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) || key.contains(char::is_control) {
-            return Err(CatalogError::usage(format!(
-                "a key needs 1 to {KEY_BYTES_MAX} bytes, without control characters"
-            )));
+            return Err(Error::usage(format!("a key needs 1 to {KEY_BYTES_MAX} bytes, without control characters")));
         }
         let is_same = |other: &&RequestKey| other.text == *key;
         let mut objects = catalog.volumes.values().flat_map(|volume| {
@@ -112,26 +112,22 @@ impl Submission {
         }
     }
 
-    fn key_in_use(&self) -> CatalogError {
+    fn key_in_use(&self) -> Error {
         let key = self.record.key.as_ref().map_or("", |key| key.text.as_str());
         let message =
             format!("the key {key:?} belongs to another request; repeat that request exactly, or choose another key");
-        CatalogError::of(ErrorKind::Conflict, message).next("operation list")
+        Error::of(ErrorKind::Conflict, message).next("operation list")
     }
 
     /// Checks the expected ids, and that the volume has not been deleted.
     ///
     /// # Errors
     /// No object has the name and the id.
-    pub fn check_ids(&self, catalog: &Catalog) -> Result<(), CatalogError> {
+    pub fn check_ids(&self, catalog: &Catalog) -> Result<(), Error> {
         let compare = |name: &str, found: u64, expected: u64| {
             let message =
                 format!("{name} has the id {found:016x}, not {expected:016x}; it may have been created again");
-            if found == expected {
-                Ok(())
-            } else {
-                Err(CatalogError::of(ErrorKind::NotFound, message).next("timeline"))
-            }
+            if found == expected { Ok(()) } else { Err(Error::of(ErrorKind::NotFound, message).next("timeline")) }
         };
         if let Some(name) = self.record.volume.as_ref().filter(|_| self.needs_data) {
             super::kept_snapshots::check_has_data(catalog, name)?;
@@ -140,12 +136,8 @@ impl Submission {
             compare(name, catalog.volume(name)?.id, *id)?;
         }
         if let Some((volume, name, id)) = &self.expected_snapshot {
-            let snapshot = catalog.volume(volume)?.snapshots.get(name);
-            compare(
-                &format!("{volume}@{name}"),
-                snapshot.ok_or_else(|| CatalogError::no_snapshot(volume, name))?.id,
-                *id,
-            )?;
+            let snapshot = Object::Snapshot(volume).find(&catalog.volume(volume)?.snapshots, name)?;
+            compare(&format!("{volume}@{name}"), snapshot.id, *id)?;
         }
         Ok(())
     }
@@ -158,8 +150,8 @@ impl Submission {
         &self,
         edit: &mut Edit<'_>,
         goal: &Goal,
-        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, CatalogError>,
-    ) -> Result<Submitted<T>, CatalogError> {
+        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, Error>,
+    ) -> Result<Submitted<T>, Error> {
         if self.repetition(&edit.catalog)?.is_some() {
             return Err(self.key_in_use());
         }
@@ -169,7 +161,7 @@ impl Submission {
         Ok(Submitted { value, has_changes, record })
     }
 
-    fn add_record(&self, edit: &mut Edit<'_>, goal: &Goal, has_changes: bool) -> Result<Option<u64>, CatalogError> {
+    fn add_record(&self, edit: &mut Edit<'_>, goal: &Goal, has_changes: bool) -> Result<Option<u64>, Error> {
         let mut record =
             RequestRecord { id: edit.random(), goal: goal.clone(), started: edit.now, ..self.record.clone() };
         record.spares_users &= matches!(goal, Goal::Evacuated { .. } | Goal::InPool | Goal::Balanced);
@@ -188,7 +180,7 @@ impl Submission {
             return Ok(None);
         }
         if record.volume.iter().chain(&record.object).any(|name| name.len() > NAME_BYTES_MAX) {
-            return Err(CatalogError::usage(format!("a name may have at most {NAME_BYTES_MAX} bytes")));
+            return Err(Error::usage(format!("a name may have at most {NAME_BYTES_MAX} bytes")));
         }
         if let Some(node) = &self.received_by {
             let subject = record.volume.as_deref().or(record.object.as_deref()).unwrap_or(node);
@@ -198,13 +190,13 @@ impl Submission {
         let ended = requests.iter().filter(|it| it.ended.is_some()).count();
         if requests.len() - ended >= RUNNING_MAX && !matches!(goal, Goal::Saved | Goal::Committed) {
             let message = format!("{RUNNING_MAX} operations are running, which is the limit");
-            return Err(CatalogError::of(ErrorKind::Busy, message).next("operation list"));
+            return Err(Error::of(ErrorKind::Busy, message).next("operation list"));
         }
         if must_keep_key(&record, now) && requests.iter().filter(|it| must_keep_key(it, now)).count() >= KEPT_KEYS_MAX {
             let message = format!(
                 "{KEPT_KEYS_MAX} requests with a key have deleted or replaced data within a day, which is the limit; try again later, or omit the key"
             );
-            return Err(CatalogError::of(ErrorKind::Busy, message).next("operation list"));
+            return Err(Error::of(ErrorKind::Busy, message).next("operation list"));
         }
         // Records expire in the order of their ends, whatever the clocks of the members showed.
         let may_expire = |it: &RequestRecord| it.ended.is_some() && !must_keep_key(it, now);

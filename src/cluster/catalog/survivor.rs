@@ -11,10 +11,11 @@ use super::advance::undo;
 use super::copy_set::seed;
 use super::description::has_all_writes;
 use super::returning_disks::awaits_force;
-use super::{Backlog, CatalogError, Edit, GrantChange, MountState, Volume, copy_set, end_request};
+use super::{Backlog, Edit, GrantChange, MountState, Volume, copy_set, end_request};
 use crate::state::timeline::StorageKind;
 use crate::state::{Charter, ClusterState, Entry, LeaderId, Member};
 use crate::status::Timestamp;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::error_kind::ErrorKind;
 
@@ -98,7 +99,7 @@ impl Survivor {
         member: Member,
         epoch: Charter,
         now: Timestamp,
-    ) -> Result<Vec<Entry>, CatalogError> {
+    ) -> Result<Vec<Entry>, Error> {
         // Clearing the survivor's own status makes the scheduler probe it, and not fence it.
         let mut entries = vec![
             Entry::Rewrite { charter: epoch, dead: Some(self.node.clone()) },
@@ -114,14 +115,14 @@ impl Survivor {
         entries.extend(edit.into_entry(epoch.random, &self.node));
         let mut trial = state.clone();
         let applied = entries.iter().try_for_each(|entry| trial.apply(LeaderId::default(), entry));
-        applied.map(|()| entries).map_err(|why| CatalogError::new(format!("cannot rebuild the cluster: {why}")))
+        applied.map(|()| entries).map_err(|why| Error::new(format!("cannot rebuild the cluster: {why}")))
     }
 
     fn restart_resources(&self, edit: &mut Edit<'_>) {
         let (state, reason) = (edit.state, "the cluster was rebuilt");
         state.catalog().volumes.keys().for_each(|name| undo(edit, name, &self.node, reason));
         for request in &state.catalog().requests {
-            end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, reason)));
+            end_request(edit, request.id, Err(Error::of(ErrorKind::Failed, reason)));
         }
         edit.catalog.tombstones.retain(|_, tombstone| tombstone.node == self.node);
         edit.catalog.members.clear();

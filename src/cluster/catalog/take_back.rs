@@ -9,11 +9,12 @@ use super::change::{check_managed, idle_volume};
 use super::survivor::copy_set_around;
 use super::users::replace_contents;
 use super::{
-    Backlog, Catalog, CatalogError, Disk, Edit, GrantChange, MountState, OldData, OperationKind, check_not_attached,
-    has_good_copy, holder, is_online,
+    Backlog, Catalog, Disk, Edit, GrantChange, MountState, OldData, OperationKind, check_not_attached, has_good_copy,
+    holder, is_online,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The former disks of a node's copy that have not been deleted yet. After a missed rollback, that is the copy's own disk.
@@ -60,7 +61,7 @@ pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {
 ///
 /// # Errors
 /// There is no such disk, or a good copy is online.
-pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(), Error> {
     if replaced_disks(state.catalog(), name, node).is_empty() {
         return Err(no_disk(name, node));
     }
@@ -68,14 +69,13 @@ pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(
         let message = format!(
             "cannot take back the old disk of {name} on {node}: an online copy is in sync, and has the later writes too"
         );
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     Ok(())
 }
 
-fn no_disk(name: &str, node: &str) -> CatalogError {
-    CatalogError::of(ErrorKind::NotFound, format!("{node} has no replaced disk of {name}"))
-        .next(format!("volume show {name}"))
+fn no_disk(name: &str, node: &str) -> Error {
+    Error::of(ErrorKind::NotFound, format!("{node} has no replaced disk of {name}")).next(format!("volume show {name}"))
 }
 
 /// Makes `disk`, which has `size` bytes of data, the copy on `node` again, and the only one with data.
@@ -84,12 +84,12 @@ fn no_disk(name: &str, node: &str) -> CatalogError {
 ///
 /// # Errors
 /// [`check_take_back`] fails, or the volume is busy, attached or has a Primary.
-pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size: u64) -> Result<(), CatalogError> {
+pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size: u64) -> Result<(), Error> {
     let (state, before) = (edit.state, idle_volume(edit, name)?);
     check_take_back(state, name, node)?;
     if let Some(primary) = holder(state, name).filter(|it| is_online(state, it)) {
         let message = format!("cannot take back the old disk of {name} on {node} while {primary} is the Primary");
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("node standby {primary}")));
+        return Err(Error::of(ErrorKind::InUse, message).next(format!("node standby {primary}")));
     }
     check_not_attached(state, name, |_| true)?;
     check_managed(edit, name, &before)?;

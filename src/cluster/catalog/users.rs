@@ -5,12 +5,13 @@
 //!
 //! Not here: processes and open connections, which only their nodes know.
 
-use super::{CatalogError, Edit, MountState, Operation, Stage, Volume, VolumeClient, holder, mount_service, resources};
+use super::{Edit, MountState, Operation, Stage, Volume, VolumeClient, holder, mount_service, resources};
 use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
 use crate::status::{NodeStatus, code, last_action};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of client records of one volume. One record is enough to refuse a command.
@@ -91,12 +92,12 @@ pub fn may_own_processes(state: &ClusterState, service: &str) -> bool {
 ///
 /// # Errors
 /// The message names the cluster resource.
-pub fn check_no_failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub fn check_no_failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), Error> {
     check_stops_on(state, name, volume, |_| true)
 }
 
 /// Refuses a change that stops or demotes the Primary while the scheduler keeps it for a failed stop.
-pub(super) fn check_primary_can_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_primary_can_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), Error> {
     check_stops_on(state, name, volume, |node| holder(state, name) == Some(node))
 }
 
@@ -105,9 +106,9 @@ fn check_stops_on(
     name: &str,
     volume: &Volume,
     is_affected: impl Fn(&str) -> bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let Some((_, service, reason)) = failed_stop(state, name, volume, is_affected) else { return Ok(()) };
-    Err(CatalogError::of(ErrorKind::InUse, format!("{name} may still be in use: {reason}"))
+    Err(Error::of(ErrorKind::InUse, format!("{name} may still be in use: {reason}"))
         .next(format!("resource cleanup {service}")))
 }
 
@@ -213,13 +214,13 @@ pub fn is_running(state: &ClusterState, service: &str) -> bool {
 }
 
 /// Refuses the removal of an online node on which a cluster resource may be running.
-pub(super) fn check_runs_nothing(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_runs_nothing(state: &ClusterState, node: &str) -> Result<(), Error> {
     let Some((_, status)) = online_nodes(state).find(|(name, _)| *name == node) else { return Ok(()) };
     let running = Vec::from_iter(status.history.keys().map(String::as_str).filter(|it| may_run(status, it)));
     if running.is_empty() {
         return Ok(());
     }
-    Err(CatalogError::new(format!(
+    Err(Error::new(format!(
         "{} is running on {node}; move it away first with `shimai node standby {node}`",
         running.join(", ")
     )))

@@ -5,7 +5,8 @@
 use std::fmt;
 
 use super::advice::StorageAction;
-use super::{Attachment, CatalogError, Edit, owners};
+use super::{Attachment, Edit, owners};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// Identifies a writer of a volume in any state.
@@ -44,7 +45,7 @@ pub(super) enum Writer<'a> {
 
 impl Writer<'_> {
     /// The error that names this writer of the volume `name`, and the command that ends it.
-    pub(super) fn refusal(&self, name: &str) -> CatalogError {
+    pub(super) fn refusal(&self, name: &str) -> Error {
         let (message, next) = match self {
             Self::Service(id) => (
                 format!("{name} is in use by the cluster resource {id}, and a volume has only one writer"),
@@ -56,16 +57,12 @@ impl Writer<'_> {
             ),
             Self::Attachment(it) => return attachment_refusal(name, it, detach_command(name, it)),
         };
-        CatalogError::of(ErrorKind::InUse, message).next(next)
+        Error::of(ErrorKind::InUse, message).next(next)
     }
 }
 
 /// The error that names an attachment of `name`, and says how to end it. `detach` is the command for one of the user's own.
-pub(super) fn attachment_refusal(
-    name: &str,
-    Attachment { node, owner, .. }: &Attachment,
-    detach: String,
-) -> CatalogError {
+pub(super) fn attachment_refusal(name: &str, Attachment { node, owner, .. }: &Attachment, detach: String) -> Error {
     let (message, next) = match owner.as_deref() {
         Some(owner @ owners::MOUNT) => (
             format!(
@@ -82,7 +79,7 @@ pub(super) fn attachment_refusal(
         Some(owner) => (format!("{name} is attached on {node} for {owner}; detach it first"), detach),
         None => (format!("{name} is attached on {node}; detach it first"), detach),
     };
-    CatalogError::of(ErrorKind::InUse, message).next(next)
+    Error::of(ErrorKind::InUse, message).next(next)
 }
 
 /// The command that ends an attachment of the volume itself. During a migration there are two, so it must name the node.
@@ -92,7 +89,7 @@ pub(super) fn detach_command(name: &str, attachment: &Attachment) -> String {
 }
 
 /// Records that a volume gets a writer, so that it may have data from now on.
-pub(super) fn record_writer(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+pub(super) fn record_writer(edit: &mut Edit<'_>, name: &str) -> Result<(), Error> {
     edit.volume(name)?.awaits_format = false;
     Ok(())
 }

@@ -42,6 +42,12 @@ pub struct ValidationError {
     faults: Vec<String>,
 }
 
+impl From<ValidationError> for shimai_model::Error {
+    fn from(error: ValidationError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
 /// The parameters of the `volume` agent. All other settings come from the resource's `.res` file.
 const VOLUME_PARAMETERS: [&str; 4] = ["resource", "drbd_resource", "peer-kind", FIRST_PRIMARY];
 

@@ -7,10 +7,12 @@ use super::catalogue::AgentCatalogue;
 use super::conditional::{IF_EXISTS, IF_NOT_EXISTS};
 use super::draft::Draft;
 use super::error::CommandError;
+use super::foreign::TypedError;
 use super::spec::{CommandClass, CommandSpec};
 use super::table::find_command;
 use super::{AdminOperation, HandlerOutcome, MembershipCommand, ParsedCommand, into_parsed, wait};
 use crate::configuration::Configuration;
+use shimai_model::Error;
 
 /// The option with which a command is only reviewed.
 pub const DRY_RUN: &str = "--dry-run";
@@ -118,6 +120,18 @@ impl ClusterCommand {
         })
     }
 
+    /// Converts an error in the words of this command. A command without a row gets the help of its group as advice.
+    pub fn explain(&self, error: impl Into<TypedError>) -> Error {
+        let error = error.into();
+        let known_words = match (&error, &self.row) {
+            (TypedError::Command(cause), Err(lookup)) if cause == lookup => cause.place(),
+            _ => None,
+        };
+        let Some(count) = known_words else { return error.into() };
+        let group = self.words.iter().take(count).map(String::as_str);
+        Error::from(error).next(Vec::from_iter(group.chain(["--help"])).join(" "))
+    }
+
     pub(super) fn run(&self, draft: &mut Draft) -> Result<HandlerOutcome, CommandError> {
         let (spec, count) = self.row.clone()?;
         let mut cursor = ArgumentCursor::new(&self.words, count, spec.usage());
@@ -178,6 +192,19 @@ mod tests {
         }
         for line in ["cluster timeouts 10s", "cluster timeouts long short", "cluster stop", "cluster rebuild"] {
             assert!(parse(line).membership().is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn mistake_in_a_command_advises_its_help_or_a_list() {
+        for (line, advice) in [
+            ("resuorce create", "--help"),
+            ("resource craete x", "resource --help"),
+            ("resource delete", "resource delete --help"),
+            ("node standby nowhere", "node list"),
+        ] {
+            let error = parse(line).explain(interpret(line).unwrap_err());
+            assert_eq!((error.exit_code(), error.advice.as_deref()), (1, Some(advice)), "{line}");
         }
     }
 

@@ -1,25 +1,24 @@
 //! Command errors: the wrong argument, the valid choices, and a spelling suggestion.
 
-use std::fmt;
-
 use thiserror::Error;
 
 use super::check::ConfigurationError;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 use shimai_model::names;
 
-/// The kinds of argument that name an object. Any other unknown argument is a misspelled keyword.
-const OBJECTS: [&str; 9] = [
-    "resource",
-    "template",
-    "node",
-    "constraint",
-    "alert",
-    "recipient",
-    "domain",
-    "level",
-    "operation of this resource",
+/// The kinds of argument that name an object.
+const OBJECTS: [(&str, Object<'static>); 6] = [
+    ("resource", Object::Resource),
+    ("template", Object::Template),
+    ("node", Object::Node),
+    ("constraint", Object::Constraint),
+    ("alert", Object::Alert),
+    ("domain", Object::Domain),
 ];
+
+/// The kinds of argument that select a part of an object or a fencing level. Any other unknown argument is a misspelled keyword.
+const PARTS: [&str; 3] = ["recipient", "level", "operation of this resource"];
 
 /// The most choices that a message lists. With more, it only suggests the closest one.
 const LISTED_MAX: usize = 12;
@@ -28,7 +27,7 @@ const LISTED_MAX: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CommandError {
     /// An argument is not valid at its position.
-    #[error("{word:?} is not a valid {what}{}", Suggestion { nearest, allowed })]
+    #[error("{}", unknown_argument(word, what, allowed))]
     Unknown {
         /// The index of the argument.
         at: usize,
@@ -36,8 +35,6 @@ pub enum CommandError {
         word: String,
         /// The kind of argument that was expected.
         what: &'static str,
-        /// The closest valid choice, as a suggestion.
-        nearest: Option<String>,
         /// The valid choices.
         allowed: Vec<String>,
     },
@@ -164,15 +161,11 @@ pub enum Inapplicable {
 }
 
 impl CommandError {
-    /// The `what` of the errors about the name of the command itself.
-    pub const UNKNOWN_COMMAND: &str = "command";
-    pub const MISSING_COMMAND: &str = "a command";
-
     /// The kind, on which a program can rely.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Unknown { what, word, .. } if OBJECTS.contains(what) && !word.starts_with('-') => ErrorKind::NotFound,
+            Self::Unknown { word, what, allowed, .. } => unknown_argument(word, what, allowed).kind,
             Self::Taken { .. } => ErrorKind::Exists,
             Self::Unfit { why: Inapplicable::IsUsedBy(_) | Inapplicable::HasHeirs(_), .. } => ErrorKind::InUse,
             _ => ErrorKind::Invalid,
@@ -194,24 +187,38 @@ impl CommandError {
     }
 }
 
-/// Builds the error for an argument that is not in `allowed`, with the closest choice as a suggestion.
-pub(super) fn unknown(at: usize, argument: &str, what: &'static str, allowed: Vec<String>) -> CommandError {
-    let nearest = names::nearest(argument, allowed.iter().map(String::as_str));
-    CommandError::Unknown { at, word: argument.to_owned(), what, nearest, allowed }
-}
-
-struct Suggestion<'a> {
-    nearest: &'a Option<String>,
-    allowed: &'a [String],
-}
-
-impl fmt::Display for Suggestion<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.nearest, self.allowed) {
-            (Some(nearest), _) => write!(f, "; did you mean {nearest:?}?"),
-            (None, []) => f.write_str("; none is defined"),
-            (None, allowed) if allowed.len() <= LISTED_MAX => write!(f, "; the choices are {}", allowed.join(", ")),
-            (None, _) => Ok(()),
+impl From<CommandError> for shimai_model::Error {
+    fn from(error: CommandError) -> Self {
+        let converted = Self::usage(error.to_string()).with_kind(error.kind());
+        match &error {
+            CommandError::Unknown { word, what, allowed, .. } => unknown_argument(word, what, allowed),
+            CommandError::Missing { usage, .. } | CommandError::Surplus { usage, .. } => {
+                let name =
+                    usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase) && !word.contains('|'));
+                converted.next(name.chain(["--help"]).collect::<Vec<_>>().join(" "))
+            }
+            _ => converted,
         }
     }
+}
+
+/// Builds the error for an argument that is not in `allowed`.
+pub(super) fn unknown(at: usize, argument: &str, what: &'static str, allowed: Vec<String>) -> CommandError {
+    CommandError::Unknown { at, word: argument.to_owned(), what, allowed }
+}
+
+/// Describes an argument that is not in `allowed`, with the closest choice as a suggestion.
+fn unknown_argument(word: &str, what: &str, allowed: &[String]) -> shimai_model::Error {
+    let is_name = !word.starts_with('-');
+    if let Some((_, object)) = OBJECTS.iter().find(|(noun, _)| is_name && *noun == what) {
+        return object.unknown(word, allowed);
+    }
+    let suggestion = match (names::nearest(word, allowed.iter().map(String::as_str)), allowed) {
+        (Some(nearest), _) => format!("; did you mean {nearest:?}?"),
+        (None, []) => "; none is defined".to_owned(),
+        (None, _) if allowed.len() <= LISTED_MAX => format!("; the choices are {}", allowed.join(", ")),
+        (None, _) => String::new(),
+    };
+    let kind = if is_name && PARTS.contains(&what) { ErrorKind::NotFound } else { ErrorKind::Invalid };
+    shimai_model::Error::of(kind, format!("{word:?} is not a valid {what}{suggestion}"))
 }

@@ -495,8 +495,8 @@ fn unknown_command_error(arguments: &[String]) -> CommandError {
         .collect();
     allowed.dedup();
     match arguments.get(at) {
-        Some(argument) => unknown(at, argument, CommandError::UNKNOWN_COMMAND, allowed),
-        None => CommandError::Missing { at, what: CommandError::MISSING_COMMAND, usage: allowed.join("|") },
+        Some(argument) => unknown(at, argument, "command", allowed),
+        None => CommandError::Missing { at, what: "a command", usage: allowed.join("|") },
     }
 }
 

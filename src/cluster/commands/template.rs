@@ -177,7 +177,7 @@ resource create other Dummy";
     #[test]
     fn invalid_template_commands_are_refused() {
         for (line, expected) in [
-            ("resource create x @sight", "\"sight\" is not a valid template"),
+            ("resource create x @sight", "there is no template \"sight\""),
             ("resource create site Dummy", "a template \"site\" already exists"),
             ("resource template create one Dummy", "a resource \"one\" already exists"),
             ("resource template create x @site", "@site: a template must name an agent, not another template"),
@@ -187,7 +187,7 @@ resource create other Dummy";
             ("resource template create x Dummy --group shop", "--group: a template never runs"),
             ("resource template create x Dummy meta globally-unique=true", "globally-unique=true"),
             ("resource template create x Dummy op stop stop", "x has two operations stop"),
-            ("resource template update one port=1", "\"one\" is not a valid template"),
+            ("resource template update one port=1", "there is no template \"one\""),
             ("resource template update site port=1 when defined a", "site: it is a template"),
             ("resource template update site op monitor interval=5s role=Promoted", "two has two operations monitor"),
             ("resource template delete site", "site: it is used by one, two; run `resource delete one two` first"),

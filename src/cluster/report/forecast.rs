@@ -22,7 +22,9 @@ use crate::grants::quorum::VoterSet;
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Timestamp;
 use crate::status::plan::Plan;
-use shimai_model::names::nearest;
+use shimai_model::Error;
+use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 
 /// The maximum number of actions that a forecast lists.
 const ACTIONS_MAX: usize = 30;
@@ -42,16 +44,11 @@ impl SimulatedFailures {
     /// Parses the failures from member names. Each cut has the form `NODE-NODE`.
     ///
     /// # Errors
-    /// A message if a name is unknown or no failure is given.
-    pub fn parse(state: &ClusterState, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<Self, String> {
+    /// A name is unknown, or no failure is given.
+    pub fn parse(state: &ClusterState, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<Self, Error> {
         let members: Vec<&str> = state.members.keys().map(String::as_str).collect();
-        let known = |name: &String| match members.contains(&name.as_str()) {
-            true => Ok(name.clone()),
-            false => {
-                let hint = nearest(name, members.iter().copied()).map(|near| format!("; did you mean {near}?"));
-                Err(format!("{name:?} is not a member of this cluster{}", hint.unwrap_or_default()))
-            }
-        };
+        let known = |name: &String| Object::Node.find(&state.members, name).map(|_| name.clone());
+        let invalid = |message: String| Error::new(message).with_kind(ErrorKind::Invalid);
         let pair = |text: &String| {
             // Names may have hyphens, too.
             let both = |at: usize| {
@@ -61,13 +58,13 @@ impl SimulatedFailures {
                 ))
             };
             let found = text.match_indices('-').find_map(|(at, _)| both(at)).filter(|(one, other)| one != other);
-            found.map(|(one, other)| (one.min(other).to_owned(), one.max(other).to_owned())).ok_or(format!(
-                "{text:?} does not name two members, as in {}",
-                members.iter().take(2).copied().collect::<Vec<_>>().join("-")
-            ))
+            found.map(|(one, other)| (one.min(other).to_owned(), one.max(other).to_owned())).ok_or_else(|| {
+                let example = members.iter().take(2).copied().collect::<Vec<_>>().join("-");
+                invalid(format!("{text:?} does not name two members, as in {example}"))
+            })
         };
         if lost.is_empty() && cuts.is_empty() && bad_disks.is_empty() {
-            return Err("name a failure to simulate: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
+            return Err(invalid("name a failure to simulate: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into()));
         }
         Ok(Self {
             lost: lost.iter().map(known).collect::<Result<_, _>>()?,
@@ -294,9 +291,9 @@ constraint order promote data-clone then start vip
         let (state, _) = cluster();
         let parse = |lost: &[&str], cuts: &[&str]| {
             let owned = |split: &[&str]| split.iter().map(|argument| (*argument).to_owned()).collect::<Vec<_>>();
-            SimulatedFailures::parse(&state, &owned(lost), &owned(cuts), &[]).unwrap_err()
+            SimulatedFailures::parse(&state, &owned(lost), &owned(cuts), &[]).unwrap_err().message
         };
-        assert_eq!(parse(&["d"], &[]), "\"d\" is not a member of this cluster");
+        assert_eq!(parse(&["d"], &[]), "there is no node \"d\"");
         assert_eq!(parse(&[], &["a-d"]), "\"a-d\" does not name two members, as in a-b");
         assert!(parse(&[], &[]).starts_with("name a failure to simulate"));
     }

@@ -34,6 +34,7 @@ use catalog::transaction::{NewRevision, Transaction};
 use changes::ChangedKey;
 use history::Report;
 use log_command::{LogCommand, UndecodableEntry};
+use shimai_model::lookup::Object;
 pub use shimai_model::member::{Charter, Incarnation};
 use timeline::{FencingProgress, Timeline};
 
@@ -253,6 +254,15 @@ pub enum Refusal {
     /// The grant record refused the entry.
     #[error(transparent)]
     Grant(#[from] grants::GrantRefusal),
+}
+
+impl From<Refusal> for shimai_model::Error {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Unknown(node) => Object::Node.unknown(&node, std::iter::empty::<&str>()),
+            other => Self::new(other.to_string()),
+        }
+    }
 }
 
 impl ClusterState {

@@ -30,6 +30,11 @@ impl Files for DiskFiles {
     }
 }
 
+/// Whether the file that [`load`] would read may exist.
+pub(crate) fn may_exist(path: Option<&Path>) -> bool {
+    files::may_exist(path.unwrap_or_else(|| Path::new(default_file(|path| files::may_exist(Path::new(path))))))
+}
+
 /// Reads the configuration from `path`, or else from the first of DRBD's default files that exists.
 pub(crate) fn load(path: Option<&Path>) -> Result<Config, RequestError> {
     let path = match path {

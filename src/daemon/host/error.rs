@@ -3,12 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 
-use shimai_cluster::catalog::CatalogError;
 use shimai_config::CopySetError;
 use shimai_control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
 use shimai_control::{Response, Verb};
 use shimai_engine::EngineError;
 use shimai_metadata::superblock::SuperblockError;
+use shimai_model::Error;
+use shimai_model::error_kind::ErrorKind;
 use shimai_replica::refusal::{Code, Refusal};
 
 use crate::settings::SettingsError;
@@ -47,13 +48,13 @@ pub(crate) enum RequestError {
         /// A message that names the feature.
         message: String,
     },
-    /// There is no such resource or volume.
+    /// The request names a volume number or a host that the resource lacks, or is otherwise invalid.
     #[error("{message}")]
     Unknown {
         /// A message that names what was requested and what exists.
         message: String,
     },
-    /// There is no such resource. The message is that of `drbdadm status`.
+    /// The resource of a `status` is for other nodes. The message is that of `drbdadm status`.
     #[error("No such resource")]
     NoSuchResource,
     /// The resource is configured but not running.
@@ -101,16 +102,9 @@ pub(crate) enum RequestError {
         /// The request's verb. Wait verbs have their own exit code.
         verb: Verb,
     },
-    /// A cluster command failed or was refused.
-    #[error("{message}")]
-    Cluster {
-        /// The error message.
-        message: String,
-        /// Whether this is a usage error.
-        is_usage: bool,
-        /// The suggested next command, without the program name.
-        next: Option<String>,
-    },
+    /// A failure for which DRBD has no number, such as that of a cluster command.
+    #[error(transparent)]
+    Command(#[from] Error),
     /// The errors of a request on several resources, each with the resource's name.
     #[error("{}", format_several(.0))]
     Several(Vec<(String, RequestError)>),
@@ -140,18 +134,26 @@ impl From<SettingsError> for RequestError {
     }
 }
 
-impl From<CatalogError> for RequestError {
-    fn from(error: CatalogError) -> Self {
-        Self::Cluster { message: error.message, is_usage: error.is_usage, next: error.next }
-    }
-}
-
-/// A storage command meets such an error only when this node has no cluster manager, or is shutting down.
-impl From<RequestError> for CatalogError {
+/// For a command of the cluster that has failed on a resource or on this host.
+impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
-        let converted = Self::of(shimai_api::ErrorKind::Unavailable, error.to_string());
-        match error {
-            RequestError::Cluster { next: Some(next), .. } => converted.next(next),
+        let kind = match error {
+            RequestError::Command(error) => return error,
+            RequestError::Unknown { .. } | RequestError::NoSuchResource => ErrorKind::NotFound,
+            RequestError::ShuttingDown
+            | RequestError::Interrupted
+            | RequestError::NotUp { .. }
+            | RequestError::Engine(_)
+            | RequestError::ThreadExited { .. }
+            | RequestError::ThreadHangs { .. } => ErrorKind::Unavailable,
+            _ => ErrorKind::Failed,
+        };
+        let response = error.response();
+        let converted = Self::of(kind, response.complaint().unwrap_or_default());
+        match response {
+            Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. } => {
+                converted.with_exit_code(u8::try_from(exit).unwrap_or(kind.exit_code())).with_advice(next)
+            }
             _ => converted,
         }
     }
@@ -192,7 +194,8 @@ impl RequestError {
                 EXIT_FAILURE
             }
             Self::Engine(error) if is_address_in_use(error) => ConfigurationRefusal::LocalAddressInUse.exit_code(),
-            Self::Unknown { .. } | Self::Metadata(_) | Self::Cluster { is_usage: true, .. } => EXIT_USAGE,
+            Self::Unknown { .. } | Self::Metadata(_) => EXIT_USAGE,
+            Self::Command(error) => error.exit_code().into(),
             Self::TimedOut { verb, .. } if verb.waits() => EXIT_WAITED,
             Self::NoConfiguration { .. }
             | Self::Engine(_)
@@ -201,7 +204,6 @@ impl RequestError {
             | Self::ThreadExited { .. }
             | Self::ThreadHangs { .. }
             | Self::ShuttingDown
-            | Self::Cluster { .. }
             | Self::Interrupted => EXIT_EXECUTION,
             Self::Several(errors) => {
                 errors.iter().map(|(_, problem)| problem.exit_code()).max().unwrap_or(EXIT_EXECUTION)
@@ -235,9 +237,10 @@ impl RequestError {
             Self::Engine(error) if is_address_in_use(error) => {
                 Response::misconfigured(ConfigurationRefusal::LocalAddressInUse, self.to_string(), None)
             }
-            Self::Cluster { message, next, .. } => {
-                Response::Failed { code: None, exit, sentence: message.clone(), next: next.clone() }
+            Self::Command(error) => {
+                Response::Failed { code: None, exit, sentence: error.message.clone(), next: error.advice.clone() }
             }
+            Self::NoSuchResource => Response::no_such_resource(),
             problem => Response::Failed { code: None, exit, sentence: problem.to_string(), next: None },
         }
     }
@@ -296,6 +299,15 @@ mod tests {
     use shimai_control::StateRefusal;
 
     use super::*;
+
+    #[test]
+    fn error_keeps_its_kind_and_a_refusal_its_number_and_exit_code() {
+        let error = Error::of(ErrorKind::InUse, "mounted").next("status");
+        assert_eq!(Error::from(RequestError::from(error.clone())), error);
+        let refusal = Error::from(RequestError::Refused(StateRefusal::NoUpToDateDisk.into()));
+        assert_eq!(refusal.message, "State change failed: (-2) Need access to UpToDate data");
+        assert_eq!(refusal.exit_code(), 17);
+    }
 
     #[test]
     fn the_highest_exit_code_of_several_resources_counts() {

@@ -2,16 +2,16 @@
 //!
 //! The body of a call is a topic, a space and the question in JSON. The reply is JSON too. `member::calls` receives the calls.
 //!
-//! A plain refusal is only a sentence. A caller that puts `typed` before the topic gets `error` and a [`CatalogError`]
+//! A plain refusal is only a sentence. A caller that puts `typed` before the topic gets `error` and a [`Error`]
 //! in JSON as the reply instead.
 
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shimai_cluster::catalog::CatalogError;
 use shimai_manager::consensus::{CallError, MemberCall};
 use shimai_manager::{Manager, ROLLOUT};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The refusal of a request that a member cannot decode. All releases send this text.
@@ -27,7 +27,7 @@ const ERROR_PREFIX: &[u8] = b"error ";
 pub(crate) enum AskError {
     /// The member's handler has failed.
     #[error(transparent)]
-    Refused(CatalogError),
+    Refused(Error),
     /// The member runs a release that does not know the question.
     #[error("shimai on {node} does not support the request; upgrade it there")]
     Unsupported { node: String },
@@ -45,7 +45,7 @@ pub(crate) enum AskError {
 impl AskError {
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
-            Self::Refused(error) => error.kind(),
+            Self::Refused(error) => error.kind,
             Self::Unsupported { .. } => ErrorKind::Unsupported,
             Self::NoReply(_) => ErrorKind::Unavailable,
             Self::BadQuestion(_) => ErrorKind::Invalid,
@@ -98,23 +98,23 @@ async fn call(manager: &Manager, node: &str, body: Vec<u8>, limit: Duration) -> 
     match manager.consensus().call(node, ROLLOUT, body, limit).await {
         Ok(reply) => Ok(reply),
         Err(CallError::Failed { node, why }) if why == UNSUPPORTED => Err(AskError::Unsupported { node }),
-        Err(CallError::Failed { why, .. }) => Err(AskError::Refused(CatalogError::new(why))),
+        Err(CallError::Failed { why, .. }) => Err(AskError::Refused(Error::new(why))),
         Err(error) => Err(AskError::NoReply(error)),
     }
 }
 
 /// Replies to a call. Without [`TYPED_PREFIX`], the caller gets only the message of an error.
-pub(crate) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
-    match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| CatalogError::new(error.to_string()))) {
+pub(crate) fn reply<R: Serialize>(call: MemberCall, result: Result<R, Error>) {
+    match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| Error::new(error.to_string()))) {
         Ok(body) => call.answer(body),
         Err(why) if call.body.starts_with(TYPED_PREFIX) => call.answer(encode_error(why)),
         Err(why) => call.refuse(why.message),
     }
 }
 
-fn encode_error(error: CatalogError) -> Vec<u8> {
-    // The kind can follow from a field that is not sent.
-    let kind = error.kind();
+fn encode_error(error: Error) -> Vec<u8> {
+    // A reply names even the default kind.
+    let kind = error.kind;
     [ERROR_PREFIX, &serde_json::to_vec(&error.with_kind(kind)).expect("an error has no maps")].concat()
 }
 
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn error_reaches_the_caller_with_its_kind_and_next_command() {
-        let sent = CatalogError::of(ErrorKind::NoSpace, "full").next("pool list");
+        let sent = Error::of(ErrorKind::NoSpace, "full").next("pool list");
         let received = decode_reply::<()>("a", &encode_error(sent.clone()));
         assert!(matches!(received, Err(AskError::Refused(error)) if error == sent));
         assert_eq!(decode_reply::<String>("a", br#""error {}""#).unwrap(), "error {}");

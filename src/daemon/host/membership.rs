@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shimai_io::files;
 use shimai_manager::Manager;
+use shimai_model::Error;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::warning;
 
 use super::node::Node;
@@ -89,7 +91,7 @@ pub(crate) fn is_member(node: &Node) -> bool {
 }
 
 pub(crate) fn cluster_error(message: String) -> RequestError {
-    RequestError::Cluster { message, is_usage: false, next: None }
+    RequestError::Command(Error::new(message))
 }
 
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
@@ -110,15 +112,14 @@ pub(crate) fn alone_warning(node: &Node) -> Option<String> {
 }
 
 /// Returns the cluster manager, or the reason why none runs.
-pub(crate) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
+pub(crate) async fn manager(node: &Node) -> Result<Arc<Manager>, Error> {
     let manager = node.manager.read().await.clone();
+    let unavailable = |message| Error::of(ErrorKind::Unavailable, message);
     manager.ok_or_else(|| match is_member(node) {
-        true => cluster_error(no_manager_message(node)),
+        true => unavailable(no_manager_message(node)),
         // A node that is no member has a problem only with an interrupted join.
-        false => node.store_error.get().map(cluster_error).unwrap_or_else(|| RequestError::Cluster {
-            message: "this node is not in a cluster; create one here, or join one".into(),
-            is_usage: false,
-            next: Some("cluster init NAME".into()),
+        false => node.store_error.get().map(unavailable).unwrap_or_else(|| {
+            unavailable("this node is not in a cluster; create one here, or join one".into()).next("cluster init NAME")
         }),
     })
 }

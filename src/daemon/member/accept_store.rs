@@ -5,6 +5,7 @@ use std::time::Duration;
 use shimai_io::date::date;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::joining::{AdmissionError, MovedStore, StoreError};
+use shimai_model::Error;
 use shimai_model::warning;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
@@ -93,7 +94,7 @@ async fn refuse_clone(node: &Node) -> Result<(), RequestError> {
     if is_active.map_err(|error| cluster_error(error.to_string()))? {
         let message = AdmissionError::Alive(node.name().to_owned()).to_string();
         let next = Some("cluster destroy --force --confirm NAME".into());
-        return Err(RequestError::Cluster { message, is_usage: false, next });
+        return Err(Error::new(message).with_advice(next).into());
     }
     Ok(())
 }

@@ -5,12 +5,13 @@
 use std::sync::{Arc, Weak};
 
 use serde::de::DeserializeOwned;
-use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
+use shimai_cluster::catalog::CATALOG_LEVEL;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::MemberCall;
 use shimai_manager::{
     CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST, LEFT_BEHIND_REQUEST, VERSION_REQUEST,
 };
+use shimai_model::Error;
 use tokio::sync::mpsc;
 
 use super::node::Node;
@@ -66,7 +67,7 @@ impl Request {
                 backup_targets::serve(&node, question).await
             }),
             CopyStatusCall::TOPIC => in_task(json, |node, CopyStatusCall(name)| async move {
-                multi_copy::local_copy_status(&node, &name).await.map_err(|error| CatalogError::new(error.to_string()))
+                multi_copy::local_copy_status(&node, &name).await.map_err(|error| Error::new(error.to_string()))
             }),
             HealthCall::TOPIC => in_task(json, |node, HealthCall(includes_pools)| async move {
                 Ok(health::local_reply(&node, includes_pools).await)
@@ -88,7 +89,7 @@ impl Request {
             }
             UsersCall::TOPIC => in_task(json, |node, UsersCall(name)| async move { users::local(&node, &name).await }),
             Needs::TOPIC => in_task(json, |node, needs: Needs| async move {
-                probe::local_host(Arc::clone(&node), needs).await.map_err(|error| CatalogError::new(error.to_string()))
+                probe::local_host(Arc::clone(&node), needs).await.map_err(|error| Error::new(error.to_string()))
             }),
             CopyRead::TOPIC => in_task(json, |node, read: CopyRead| async move { read.serve(Arc::clone(&node)).await }),
             imports::primary::Question::TOPIC => {
@@ -134,7 +135,7 @@ fn plain<Q: DeserializeOwned + Send + 'static>(json: &str, handler: fn(Arc<Node>
 /// Decodes a call whose handler runs in its own task.
 fn in_task<C: Call, F>(json: &str, handler: fn(Arc<Node>, C) -> F) -> Option<Request>
 where
-    F: Future<Output = Result<C::Reply, CatalogError>> + Send + 'static,
+    F: Future<Output = Result<C::Reply, Error>> + Send + 'static,
 {
     let question = serde_json::from_str(json).ok()?;
     Some(Request::Plain(Box::new(move |node, call| {
@@ -143,7 +144,7 @@ where
 }
 
 /// Decodes a call whose handler blocks.
-fn on_thread<C: Call>(json: &str, handler: fn(&Node, C) -> Result<C::Reply, CatalogError>) -> Option<Request> {
+fn on_thread<C: Call>(json: &str, handler: fn(&Node, C) -> Result<C::Reply, Error>) -> Option<Request> {
     let question = serde_json::from_str(json).ok()?;
     Some(Request::Plain(Box::new(move |node, call| {
         spawn_blocking(move || reply(call, handler(&node, question)));

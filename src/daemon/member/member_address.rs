@@ -5,13 +5,14 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership::cluster_error;
+use shimai_model::Error;
 
 /// The default port for connections between members.
 pub(crate) const PORT: u16 = 7780;
 
 /// Parses `IP[:PORT][,bind=LOCAL-IP]`, and adds the local address to `bind`.
 pub(crate) fn parse(text: &str, bind: &mut BindAddresses) -> Result<SocketAddr, RequestError> {
-    let invalid = |message| RequestError::Cluster { message, is_usage: true, next: None };
+    let invalid = |message| RequestError::Command(Error::usage(message));
     let (first, local) = text.split_once(",bind=").map_or((text, None), |(first, local)| (first, Some(local)));
     let address = first.parse().or_else(|_| first.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
     let address = address.map_err(|_| {
@@ -54,11 +55,10 @@ pub(crate) fn only_reachable(mut all: Vec<IpAddr>) -> Result<Option<IpAddr>, Req
         return Ok(all.pop());
     }
     let addresses = all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    Err(RequestError::Cluster {
-        message: format!("this node has no default route and several addresses; choose one of {addresses}"),
-        is_usage: false,
-        next: Some("cluster init NAME --address IP".into()),
-    })
+    Err(RequestError::Command(
+        Error::new(format!("this node has no default route and several addresses; choose one of {addresses}"))
+            .next("cluster init NAME --address IP"),
+    ))
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ use shimai_manager::agents::AgentHost;
 use shimai_manager::consensus::{self, StartError};
 use shimai_manager::joining::StoreError;
 use shimai_manager::{Manager, Settings};
+use shimai_model::Error;
 use shimai_replica::event::Command;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
@@ -72,9 +73,8 @@ pub(super) fn prepare(
     if is_member(node)
         && ["member.key", "member.pem", "authority.pem"].iter().all(|name| shimai_io::files::may_exist(&dir.join(name)))
     {
-        let message =
-            "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
-        return Err(RequestError::Cluster { message, is_usage: false, next: Some("status".into()) });
+        let message = "this node belongs to a cluster, and is waiting to get its log back from the other members";
+        return Err(Error::new(message).next("status").into());
     }
     member_address::check_can_listen(&bind.all_local(listen), &[])?;
     // After `cluster destroy`, a cloned machine must not join under the name of its original.

@@ -12,6 +12,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_config::Resource;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::state::DiskState;
 use shimai_model::warning;
 use shimai_replica::event::Command;
@@ -42,7 +43,7 @@ fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) 
         let message = format!(
             "cannot promote {name}: the cluster has rolled it back, or has replaced or removed its disk here, so {path} has old data; restore the quorum, or promote another node"
         );
-        return Err(RequestError::Cluster { message, is_usage: false, next: Some("quorum status".into()) });
+        return Err(Error::new(message).next("quorum status").into());
     }
     Ok(())
 }
@@ -98,7 +99,7 @@ pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
             "{resource} was not promoted: its disk here is Inconsistent, so it is blank or a mixture of old and new blocks. The manager has stopped on this node; serve that data by force, or run `shimai cluster resume`"
         );
         let next = Some(format!("primary --force {resource}"));
-        return Err(RequestError::Cluster { message, is_usage: false, next });
+        return Err(Error::new(message).with_advice(next).into());
     }
     running.command(Command::Primary { force: true }).await?;
     let mixture = is_inconsistent.then(|| {
@@ -108,8 +109,7 @@ pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
 }
 
 fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), RequestError> {
-    let refuse =
-        |message: String, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
+    let refuse = |message: String, next: String| Err(RequestError::Command(Error::new(message).next(next)));
     let missing = manager.missing();
     if manager.consensus().has_quorum().current() || missing.is_empty() {
         return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));

@@ -4,13 +4,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::Manager;
 use shimai_manager::consensus::NewAddresses;
 use shimai_manager::joining::StoppedMember;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use tokio::time::{sleep, timeout};
 
 use super::member_address::check_can_listen;
@@ -74,20 +76,13 @@ pub(crate) async fn readdress(
 }
 
 /// An unreachable member does not keep its address, because DHCP can give that to a member which the quorum needs.
-fn check_members(
-    state: &ClusterState,
-    new: &NewAddresses,
-    is_reachable: impl Fn(&str) -> bool,
-) -> Result<(), CatalogError> {
+fn check_members(state: &ClusterState, new: &NewAddresses, is_reachable: impl Fn(&str) -> bool) -> Result<(), Error> {
     for (node, addresses) in &new.0 {
-        if !state.members.contains_key(node) {
-            let known = state.members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-            return Err(CatalogError::usage(format!("there is no member {node:?}; the members are {known}")));
-        }
+        Object::Node.find(&state.members, node)?;
         for (owner, member) in state.members.iter().filter(|(other, _)| *other != node) {
             let kept = new.0.get(owner).or_else(|| is_reachable(owner).then_some(&member.addresses));
             if let Some(address) = kept.into_iter().flatten().find(|it| addresses.contains(it)) {
-                return Err(CatalogError::usage(format!("the address {address} belongs to {owner} already")));
+                return Err(Error::usage(format!("the address {address} belongs to {owner} already")));
             }
         }
     }

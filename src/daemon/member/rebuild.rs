@@ -18,6 +18,7 @@ use shimai_manager::Manager;
 use shimai_manager::consensus::PathState;
 use shimai_manager::joining::StoppedMember;
 use shimai_metadata::superblock::DeviceFlags;
+use shimai_model::Error;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_model::warning;
 use tokio::task::JoinSet;
@@ -104,7 +105,7 @@ async fn open(node: &Node) -> Result<StoppedMember, RequestError> {
 }
 
 fn refusal(message: String, next: &str) -> RequestError {
-    RequestError::Cluster { message, is_usage: false, next: Some(next.into()) }
+    RequestError::Command(Error::new(message).next(next))
 }
 
 /// Stops this node's services, unless the cluster still works.

@@ -26,6 +26,7 @@ use shimai_engine::{ReplaceRefusal, ResumeRequest};
 use shimai_io::watched::Watched;
 use shimai_io::{clock, descriptor_limit};
 use shimai_manager::agents::check_devices_outlive_daemon;
+use shimai_model::Error;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::time::Instant;
 use shimai_replica::event::Command as ReplicaCommand;
@@ -80,11 +81,9 @@ pub(crate) async fn perform(node: &Arc<Node>, step: ReplacementStep, out: &Reply
         ReplacementStep::Probe => Ok(()),
         ReplacementStep::Check => check(node).await.map(|_| ()),
         ReplacementStep::Start => operate::run_uncancellable(start(Arc::clone(node))).await,
-        ReplacementStep::Ready => super::readiness::check(node).await.map_err(|why| RequestError::Cluster {
-            message: why.to_string(),
-            is_usage: false,
-            next: Some("status".into()),
-        }),
+        ReplacementStep::Ready => {
+            super::readiness::check(node).await.map_err(|why| Error::new(why.to_string()).next("status").into())
+        }
         ReplacementStep::Wait { resource } => {
             out.set_waiting_for("the new daemon to take over");
             if node.replacement.deadline().await.is_some() {
@@ -100,7 +99,7 @@ pub(crate) async fn perform(node: &Arc<Node>, step: ReplacementStep, out: &Reply
 }
 
 fn refusal(why: impl std::fmt::Display, next: Option<String>) -> RequestError {
-    RequestError::Cluster { message: format!("cannot replace the daemon: {why}"), is_usage: false, next }
+    RequestError::Command(Error::new(format!("cannot replace the daemon: {why}")).with_advice(next))
 }
 
 /// Checks everything that would keep the next daemon from continuing. Returns the program to start.

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_api::build;
 use shimai_api::view::{ActivityView, CopyState, EventView, HostActivity, SummaryView, VolumeSummary, WhyView};
-use shimai_api::{ApiError, ErrorKind, build};
 use shimai_cluster::catalog::last_good_backup;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
 use shimai_io::clock;
 use shimai_io::task::boxed;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use shimai_watch::summary::ManagedVolumes;
 use shimai_watch::view::NodeView;
 use shimai_watch::{activity, summary};
@@ -90,11 +92,11 @@ pub(crate) fn backup_ages(node: &Node) -> BTreeMap<String, u64> {
     volumes.filter_map(|(name, it)| Some((name.clone(), now.saturating_sub(last_good_backup(it)?.0)))).collect()
 }
 
-async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, ApiError> {
+async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, Error> {
     let view = collector::report(node, REPORT_CACHE_TIME).await;
     let state = node.try_manager().map(|manager| manager.consensus().latest());
     summary::volume(&view.report, state.as_deref().map(ManagedVolumes::of).as_ref(), name)
-        .ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("there is no volume {name:?}")).next("status"))
+        .ok_or_else(|| Object::Volume.unknown(name, &view.catalog_volumes))
 }
 
 pub(crate) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostActivity> {
@@ -102,7 +104,7 @@ pub(crate) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostA
 }
 
 /// Asks all hosts of the volume at once.
-pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<ActivityView, ApiError> {
+pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<ActivityView, Error> {
     let mut calls = JoinSet::new();
     for (host, state) in find_volume(node, name).await?.copies {
         let is_asked = host != node.name() && state != CopyState::Offline;
@@ -119,7 +121,7 @@ pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<Acti
 }
 
 /// The part of `why` that is the same on all members. The activity has what each host adds.
-pub(crate) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, ApiError> {
+pub(crate) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, Error> {
     find_volume(node, name).await?;
     Ok(explain::of_cluster(node, Some(name)).await.view())
 }

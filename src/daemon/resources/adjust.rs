@@ -16,6 +16,7 @@ use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response};
 use shimai_engine::EngineError;
 use shimai_io::tcp::StreamOptions;
+use shimai_model::Error;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
 use shimai_replica::refusal::{Code, Refusal};
@@ -281,7 +282,7 @@ impl AdjustPlan {
         }
         let of_cluster = |what: &str, next: String| {
             let message = format!("{name} is managed by the cluster, {what}");
-            Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
+            Err(RequestError::Command(Error::new(message).next(next)))
         };
         match (self.steps.first(), managed::has_grants(node, name).await.is_some()) {
             (Some(AdjustStep::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),

@@ -13,14 +13,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shimai_cluster::catalog::{
-    self, CatalogError, Edit, ExportSession, NewSession, Volume, VolumeClient, VolumeMounts,
-};
+use shimai_cluster::catalog::{self, Edit, ExportSession, NewSession, Volume, VolumeClient, VolumeMounts};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::{
     AccessList, ClientAccess, ClientChange, ClientIdentity, ClientRegistry, ExportConnection, ExportRules, SessionEnd,
 };
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::sync::watch;
 
 use super::node::Node;
@@ -134,7 +133,7 @@ pub(crate) async fn keep_records(node: Weak<Node>, manager: Weak<Manager>) -> Op
 }
 
 /// Commits the arrivals and departures of this node's clients. They are dropped while a member is too old to store them.
-pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), CatalogError> {
+pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), Error> {
     let all = &node.clients;
     let _turn = all.recording.lock().await;
     let reports: Vec<Report> = {
@@ -147,7 +146,7 @@ pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), Catalog
     if reports.is_empty() {
         return Ok(());
     }
-    let state = manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    let state = manager.current_state().ok_or_else(|| Error::new("this node has no quorum"))?;
     let has_news = reports.iter().any(|report| report.updated_volume(node, &state).is_some());
     if has_news {
         let change = |edit: &mut Edit<'_>| {

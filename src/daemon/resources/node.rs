@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use shimai_cluster::scheduler::effective;
 use shimai_config::{Config, ResolveError, Resource};
 use shimai_control::status::events::HandlerCall;
 use shimai_engine::shared_port::ExportSource;
@@ -17,6 +18,8 @@ use shimai_io::descriptor::Descriptor;
 use shimai_io::random::fill_random;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use tokio::sync::broadcast;
 
 use super::nbd_ports::{self, NbdPorts};
@@ -151,8 +154,9 @@ impl Node {
             return Ok(running);
         }
         // If the configuration has errors, it cannot show whether the resource is unknown.
-        if let Ok(config) = self.config_for(name) {
-            self.resolve(&config, name)?;
+        match self.config_for(name) {
+            Ok(config) => drop(self.resolve(&config, name)?),
+            Err(_) => self.check_is_known(name)?,
         }
         Err(RequestError::NotUp { name: name.to_owned() })
     }
@@ -258,7 +262,11 @@ impl Node {
         let mut resource = config.resolve(name, self.name()).map_err(|error| {
             let message = error.to_string();
             match error {
-                ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => {
+                ResolveError::UnknownResource { defined, .. } => match self.why_not_a_host(name) {
+                    Some(message) => RequestError::Unknown { message },
+                    None => Object::Resource.unknown(name, defined.into_iter().chain(self.known_names())).into(),
+                },
+                ResolveError::NotForThisNode { .. } => {
                     RequestError::Unknown { message: self.why_not_a_host(name).unwrap_or(message) }
                 }
                 ResolveError::Stacked { .. } => RequestError::Unsupported { message },
@@ -270,6 +278,27 @@ impl Node {
             node_ids::keep(config, &running.resource(), &mut resource);
         }
         Ok(resource)
+    }
+
+    /// Refuses a misspelt name on a member that has no `.res` file, where only the cluster defines resources. Without quorum, the
+    /// member cannot know that there is no such resource.
+    pub(crate) fn check_is_known(&self, name: &str) -> Result<(), Error> {
+        let is_current = self.try_manager().is_some_and(|manager| manager.current_state().is_some());
+        if !is_current || config_files::may_exist(self.arguments().config.as_deref()) {
+            return Ok(());
+        }
+        let known = self.known_names();
+        if known.iter().any(|it| it == name) { Ok(()) } else { Err(Object::Resource.unknown(name, known)) }
+    }
+
+    /// The resources that are up here, and those of the cluster.
+    fn known_names(&self) -> Vec<String> {
+        let mut names = self.names();
+        if let Some(state) = self.try_manager().map(|manager| manager.consensus().latest()) {
+            names.extend(state.catalog().volumes.keys().cloned());
+            names.extend(effective::volumes(&effective::written(&state)).into_values());
+        }
+        names
     }
 
     /// The message for a catalog volume that other nodes have.

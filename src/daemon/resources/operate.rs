@@ -12,6 +12,7 @@ use shimai_io::retry::{Importance, Retry};
 use shimai_io::shortage::ShortageWatch;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::Command;
@@ -245,11 +246,7 @@ async fn resize(
     if crate::host::volume_files::definition_path(node, name).is_some() {
         // The next start would apply the size in the cluster's log again, and could cut off data.
         let message = format!("{name} is a volume, so the cluster sets its size");
-        return Err(RequestError::Cluster {
-            message,
-            is_usage: false,
-            next: Some(format!("volume grow {name} --size SIZE")),
-        });
+        return Err(Error::new(message).next(format!("volume grow {name} --size SIZE")).into());
     }
     let written = node.config_for(name).and_then(|config| node.resolve(&config, name)).ok();
     let of_volume = |resource: &Resource| {

@@ -27,6 +27,7 @@ use shimai_control::{Request, Response, Verb};
 use shimai_io::task::spawn;
 use shimai_manager::ROLLOUT;
 use shimai_manager::consensus::{CallError, Consensus, MemberCall};
+use shimai_model::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -131,11 +132,11 @@ impl Rollout {
             let _ = self.run_phase_on_all(RolloutPhase::Abort).await;
             // A dry run consists of this phase, and would fail in the same way.
             let next = Some(format!("why {name}"));
-            let refuse = |message| RequestError::Cluster { message, is_usage: false, next };
+            let refuse = |message| RequestError::Command(Error::new(message).with_advice(next));
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
         let next = Some(format!("adjust --all-nodes --dry-run {name}"));
-        let refuse = |message| RequestError::Cluster { message, is_usage: false, next };
+        let refuse = |message| RequestError::Command(Error::new(message).with_advice(next));
         let undecided = "a node that received no decision keeps the change only if it is connected to its peers";
         let Err(why) = self.run_phase_on_all(RolloutPhase::Apply).await else {
             return self

@@ -8,6 +8,7 @@ use shimai_config::{Config, Resource};
 use shimai_control::Verb;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::status::ResourceStatus;
+use shimai_model::Error;
 use shimai_model::state::ConnectionState;
 use shimai_replica::refusal::Refusal;
 
@@ -51,11 +52,7 @@ impl<'a> TrialAdjust<'a> {
             // The manager could not stop the resource during the trial, and a failed stop gets the node fenced.
             let message =
                 format!("{name} is managed by the cluster, which applies a change to all of its nodes together");
-            return Err(RequestError::Cluster {
-                message,
-                is_usage: false,
-                next: Some(format!("adjust --all-nodes {name}")),
-            });
+            return Err(Error::new(message).next(format!("adjust --all-nodes {name}")).into());
         }
         let outcome = match self.apply(out).await {
             Ok(()) => self.wait_for_peers(out).await,

@@ -7,11 +7,12 @@ use shimai_api::ErrorKind;
 use shimai_cluster::commands::{AdminOperation, ClusterCommand, ParsedCommand};
 use shimai_cluster::scheduler::effective;
 use shimai_control::Response;
-use shimai_manager::AdminError;
+use shimai_model::Error;
+use shimai_watch::storage_view::api_error;
 
-use super::cluster::running_manager;
-use super::cluster_json::Failure;
+use super::cluster_json::send_error;
 use crate::host::error::RequestError;
+use crate::host::membership::manager;
 use crate::host::reply_sink::{ReplySink, send_json};
 use crate::monitoring::alerts::trial::{self, Attempt};
 use crate::node::Node;
@@ -22,18 +23,17 @@ pub(super) async fn perform(node: &Arc<Node>, command: &ClusterCommand, out: &Re
     out.set_waiting_for("the recipients of the alerts");
     let attempts = match attempt_all(node, command).await {
         Ok(attempts) => attempts,
-        Err(failure) if is_json => return Err(failure.send(out).await),
-        Err(failure) => return Err(failure.error),
+        Err(error) if is_json => return Err(send_error(error, out).await.into()),
+        Err(error) => return Err(error.into()),
     };
     let failed = attempts.iter().filter(|it| it.error.is_some()).count();
     let total = attempts.len();
     let message = format!("{failed} of {total} test messages were not sent; fix the cause, and repeat the test");
-    let error = RequestError::Cluster { message, is_usage: false, next: None };
-    let failure = (failed > 0).then_some(Failure { kind: ErrorKind::Failed, error });
+    let failure = (failed > 0).then(|| Error::of(ErrorKind::Failed, message));
     if is_json {
         let mut output = json!({ "attempts": attempts });
         if let Some(failure) = &failure {
-            output["error"] = json!(failure.api_error());
+            output["error"] = json!(api_error(failure.clone()));
         }
         send_json(&output, out).await;
     } else {
@@ -41,24 +41,21 @@ pub(super) async fn perform(node: &Arc<Node>, command: &ClusterCommand, out: &Re
             out.send(Response::Text(attempt.line())).await;
         }
     }
-    failure.map_or(Ok(()), |failure| Err(failure.error))
+    failure.map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-async fn attempt_all(node: &Node, command: &ClusterCommand) -> Result<Vec<Attempt>, Failure> {
-    let manager = running_manager(node).await?;
+async fn attempt_all(node: &Node, command: &ClusterCommand) -> Result<Vec<Attempt>, Error> {
+    let manager = manager(node).await?;
     // An alert that another member has just created must be known here. Without quorum, the local configuration is tested.
     manager.catch_up_with_configuration().await;
-    let (parsed, _) = command
-        .interpret(&effective::written(&manager.consensus().latest()), &Default::default())
-        .map_err(|error| Failure::of(AdminError::from(error), command.words()))?;
+    let (parsed, _) = command.interpret(&effective::written(&manager.consensus().latest()), &Default::default())?;
     let ParsedCommand::Admin(AdminOperation::TestAlerts(alerts)) = parsed else {
         unreachable!("`alert test` has no other value");
     };
     let attempts = trial::run(&manager, &alerts).await;
     if attempts.is_empty() {
-        let message = "there is no enabled alert with a recipient".into();
-        let error = RequestError::Cluster { message, is_usage: false, next: Some("alert create mail=ADDRESS".into()) };
-        return Err(Failure { kind: ErrorKind::NotFound, error });
+        let error = Error::new("there is no enabled alert with a recipient").next("alert create mail=ADDRESS");
+        return Err(error.with_kind(ErrorKind::NotFound));
     }
     Ok(attempts)
 }

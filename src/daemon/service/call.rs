@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use shimai_api::view::VolumeView;
-use shimai_api::{ApiError, Change, ErrorKind, Reply, Request};
+use shimai_api::{ApiError, Change, ErrorKind, Id, Reply, Request, Warning};
+use shimai_model::Error;
 use shimai_watch::storage_view::api_error;
 
 use super::{membership, storage_commands, views};
@@ -30,6 +31,31 @@ impl Caller {
     }
 }
 
+/// The error of a request, with the facts that the API reports beside it.
+#[derive(Debug)]
+pub(crate) struct FailedRequest {
+    pub(super) error: Error,
+    /// The operation that the request had started or joined.
+    pub(super) operation: Option<Id>,
+    /// The warnings for which the request was refused, and which `force` accepts.
+    pub(super) harms: Vec<Warning>,
+}
+
+impl From<Error> for FailedRequest {
+    fn from(error: Error) -> Self {
+        Self { error, operation: None, harms: Vec::new() }
+    }
+}
+
+impl From<FailedRequest> for ApiError {
+    fn from(failed: FailedRequest) -> Self {
+        let mut error = api_error(failed.error);
+        error.operation = failed.operation;
+        error.harms = failed.harms.into_iter().map(Into::into).collect();
+        error
+    }
+}
+
 /// Answers a request. Dropping the future ends only the wait: a change that is in the cluster log continues.
 ///
 /// The future is boxed, so that each transport does not contain all handlers.
@@ -38,7 +64,7 @@ pub(crate) fn call<'a>(
     caller: &'a Caller,
     request: Request,
     progress: &'a Arc<ReplySink>,
-) -> Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send + 'a>> {
+) -> Pin<Box<dyn Future<Output = Result<Reply, FailedRequest>> + Send + 'a>> {
     Box::pin(async move {
         let mut reply = match request {
             Request::Definition(_)
@@ -50,24 +76,20 @@ pub(crate) fn call<'a>(
             | Request::ControllersHeartbeat
                 if !caller.is_local =>
             {
-                return Err(ApiError::new(ErrorKind::Denied, "this request is accepted only on the admin socket"));
+                return Err(Error::of(ErrorKind::Denied, "this request is accepted only on the admin socket").into());
             }
             Request::Change { action, options } => {
                 let result = storage_commands::perform(node, caller, &action, options, progress).await;
                 Reply::Change(Box::new(with_reviewed_advice(node, result).await?))
             }
             Request::PrepareRestore(check) => {
-                let result = storage_commands::prepare_restore(node, &check).await;
+                let result = storage_commands::prepare_restore(node, &check).await.map_err(FailedRequest::from);
                 Reply::Change(Box::new(with_reviewed_advice(node, result).await?))
             }
-            Request::ForwardBackup(job) => {
-                Reply::Change(Box::new(forward::take_backup(node, job, progress).await.map_err(api_error)?))
-            }
-            Request::BackupTarget(request) => backup_targets::perform(node, request).await.map_err(api_error)?,
-            Request::VolumeBackups(query) => {
-                Reply::VolumeBackups(backup_jobs::listing::answer(node, query).await.map_err(api_error)?)
-            }
-            Request::BackupJobs(name) => Reply::BackupJobs(backup_jobs::view(node, &name).await.map_err(api_error)?),
+            Request::ForwardBackup(job) => Reply::Change(Box::new(forward::take_backup(node, job, progress).await?)),
+            Request::BackupTarget(request) => backup_targets::perform(node, request).await?,
+            Request::VolumeBackups(query) => Reply::VolumeBackups(backup_jobs::listing::answer(node, query).await?),
+            Request::BackupJobs(name) => Reply::BackupJobs(backup_jobs::view(node, &name).await?),
             Request::Membership(change) => Reply::Change(Box::new(membership::perform(node, caller, change).await?)),
             Request::JoinToken(name) => Reply::JoinToken(membership::join_token(node, name).await?),
             Request::ControllersHeartbeat => {
@@ -83,9 +105,9 @@ pub(crate) fn call<'a>(
     })
 }
 
-async fn with_reviewed_advice(node: &Node, mut result: Result<Change, ApiError>) -> Result<Change, ApiError> {
-    if let Err(error) = &mut result {
-        cluster_advice::review_refusal(node, &mut error.message, &mut error.next).await;
+async fn with_reviewed_advice(node: &Node, mut result: Result<Change, FailedRequest>) -> Result<Change, FailedRequest> {
+    if let Err(FailedRequest { error, .. }) = &mut result {
+        cluster_advice::review_refusal(node, &mut error.message, &mut error.advice).await;
     }
     result
 }

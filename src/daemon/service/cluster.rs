@@ -19,22 +19,22 @@ use shimai_cluster::state::timeouts::Timeouts;
 use shimai_control::{Request, Response};
 use shimai_io::interfaces;
 use shimai_manager::joining::{self, AdmissionError, JoinError, JoinIntent, JoinToken, NewMember};
-use shimai_manager::{AdminError, AdminReply, Manager, Progress};
+use shimai_manager::{AdminReply, Manager, Progress};
+use shimai_model::Error;
 use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::state::DiskState;
 
-use super::cluster_json::{self, Failure};
-use super::{Caller, cluster_recovery};
+use super::{Caller, cluster_json, cluster_recovery};
 use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::host::membership::directory;
-use crate::host::membership::{cluster_error, manager, no_manager_message};
+use crate::host::membership::{manager, no_manager_message};
 use crate::host::reply_sink::ReplySink;
 use crate::member::member_address::PORT;
 use crate::member::{self, start_supervised, stop_permanently};
 use crate::member::{member_address, promote_alone, unfinished_join};
-use crate::monitoring::storage_status;
+use crate::monitoring::{cluster_advice, storage_status};
 use crate::node::Node;
 use crate::resources::managed;
 
@@ -60,7 +60,7 @@ pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
     if command.flags.is_json && !command.is("timeline") {
         return cluster_json::perform(node, command, out).await;
     }
-    let text = execute(node, command, out).await.map_err(|failure| failure.error)?.text;
+    let text = execute(node, command, out).await?.text;
     if !text.is_empty() {
         out.send(Response::Text(text)).await;
     }
@@ -75,7 +75,7 @@ pub(super) async fn execute(
     node: &Arc<Node>,
     command: &ClusterCommand,
     out: &Arc<ReplySink>,
-) -> Result<AdminReply, Failure> {
+) -> Result<AdminReply, Error> {
     let Some(wanted) = membership_command(command)? else {
         return execute_as(node, &Caller::local(node, 0), command, out).await;
     };
@@ -89,13 +89,13 @@ async fn wait_if_asked(
     reply: AdminReply,
     command: &ClusterCommand,
     out: &Arc<ReplySink>,
-) -> Result<AdminReply, Failure> {
+) -> Result<AdminReply, Error> {
     let is_member = |manager: &Arc<Manager>| {
         let state = manager.consensus().latest();
         state.members.contains_key(node.name()) && !state.leaving.contains(node.name())
     };
     let Some(manager) = node.try_manager().filter(is_member) else { return Ok(reply) };
-    manager.wait_if_asked(reply, command, &progress_to(out)).await.map_err(|it| Failure::of(it, command.words()))
+    manager.wait_if_asked(reply, command, &progress_to(out)).await
 }
 
 fn progress_to(out: &Arc<ReplySink>) -> Progress {
@@ -110,7 +110,8 @@ pub(crate) async fn perform_as(
     command: &ClusterCommand,
     out: &Arc<ReplySink>,
 ) -> Result<Response, RequestError> {
-    execute_as(node, caller, command, out).await.map(|_| Response::done()).map_err(|failure| failure.error)
+    execute_as(node, caller, command, out).await?;
+    Ok(Response::done())
 }
 
 pub(super) async fn execute_as(
@@ -118,21 +119,23 @@ pub(super) async fn execute_as(
     caller: &Caller,
     command: &ClusterCommand,
     out: &Arc<ReplySink>,
-) -> Result<AdminReply, Failure> {
-    let manager = running_manager(node).await?;
+) -> Result<AdminReply, Error> {
+    let manager = manager(node).await?;
     match manager.execute(command, &caller.name, &progress_to(out)).await {
         Ok(reply) => Ok(reply),
-        Err(failure) => Err(Failure::of(failure, command.words()).with_reviewed_advice(node).await),
+        Err(error) => Err(with_reviewed_advice(node, error).await),
     }
 }
 
-/// The value of a command that needs no manager. Returns `None` for any other.
-pub(super) fn membership_command(command: &ClusterCommand) -> Result<Option<MembershipCommand>, Failure> {
-    command.membership().map_err(|error| Failure::of(error, command.words()))
+/// Replaces the advised commands that the cluster would refuse too.
+async fn with_reviewed_advice(node: &Node, mut error: Error) -> Error {
+    cluster_advice::review_refusal(node, &mut error.message, &mut error.advice).await;
+    error
 }
 
-pub(super) async fn running_manager(node: &Node) -> Result<Arc<Manager>, Failure> {
-    manager(node).await.map_err(|error| Failure { kind: ErrorKind::Unavailable, error })
+/// The value of a command that needs no manager. Returns `None` for any other.
+pub(super) fn membership_command(command: &ClusterCommand) -> Result<Option<MembershipCommand>, Error> {
+    command.membership().map_err(|error| command.explain(error))
 }
 
 /// For `config lint`, the hazards that can only be found by inspecting this node's disks, the pools and the catalog.
@@ -214,12 +217,12 @@ pub(crate) async fn wait_for_disks(node: &Node, resource: &str, out: &ReplySink)
 
 /// Tells the manager that the operator has declared the local data authoritative. The other copies are discarded.
 pub(crate) async fn force(node: &Node, resource: &str) -> Result<(), RequestError> {
-    manager(node).await?.force(resource).await.map_err(|error| from_admin_error(&error, &[]))
+    Ok(manager(node).await?.force(resource).await?)
 }
 
 /// The output of `cluster status`.
-pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure> {
-    let manager = running_manager(node).await?;
+pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Error> {
+    let manager = manager(node).await?;
     let health = crate::monitoring::health::current(&manager).await;
     Ok(match is_json {
         true => manager.status_json(health).await,
@@ -234,7 +237,7 @@ pub(super) async fn change_members(
     node: &Arc<Node>,
     wanted: MembershipCommand,
     flags: Flags,
-) -> Result<AdminReply, Failure> {
+) -> Result<AdminReply, Error> {
     let done = already_done(node, &wanted).await;
     if let Some((_, text)) = done.as_ref().filter(|_| flags.is_conditional) {
         let mut reply = AdminReply::new(text.clone(), false);
@@ -247,11 +250,12 @@ pub(super) async fn change_members(
         true => super::dry_runs::of_membership(node, wanted).await,
         false => run_membership_command(node, wanted).await,
     };
-    let Err(Failure { kind, error }) = result else { return result };
-    let done = done.filter(|_| kind != ErrorKind::Unfinished);
-    let failure = Failure { kind: done.map_or(kind, |(kind, _)| kind), error };
+    let Err(mut error) = result else { return result };
+    if let Some((kind, _)) = done.filter(|_| error.kind != ErrorKind::Unfinished) {
+        error = error.with_kind(kind);
+    }
     // A node that needs recovery has no current state on which to review advice.
-    Err(if is_recovery { failure } else { failure.with_reviewed_advice(node).await })
+    Err(if is_recovery { error } else { with_reviewed_advice(node, error).await })
 }
 
 /// If the membership already is as requested: the kind of the command's error, and its output with `--if-exists` or
@@ -278,8 +282,7 @@ async fn already_done(node: &Node, wanted: &MembershipCommand) -> Option<(ErrorK
     }
 }
 
-async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> Result<AdminReply, Failure> {
-    let failure = |error: AdminError| Failure::of(error, &[]);
+async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> Result<AdminReply, Error> {
     let changed = |text: String| AdminReply::new(text, true);
     Ok(match wanted {
         MembershipCommand::Init { name, addresses, timeouts } => {
@@ -287,7 +290,7 @@ async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> 
             if timeouts == Timeouts::Long {
                 let words = ["cluster", "timeouts", Timeouts::Long.name()].map(str::to_owned);
                 let no_progress: Progress = Arc::new(|_| {});
-                running_manager(node).await?.perform(&words, "shimai", &no_progress).await.map_err(failure)?;
+                manager(node).await?.perform(&words, "shimai", &no_progress).await?;
             }
             changed(text)
         }
@@ -295,14 +298,11 @@ async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> 
             let kind = if is_arbiter || node.arguments().arbiter { MemberKind::Arbiter } else { MemberKind::Node };
             changed(join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await?)
         }
-        MembershipCommand::Invite { node: name } => {
-            AdminReply::new(running_manager(node).await?.invite(name).map_err(failure)?, false)
-        }
+        MembershipCommand::Invite { node: name } => AdminReply::new(manager(node).await?.invite(name)?, false),
         MembershipCommand::Leave { node: name, is_forced } => {
-            let manager = running_manager(node).await?;
-            let notes = shimai_cluster::catalog::check_departure(&manager.consensus().latest(), &name, is_forced)
-                .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
-            let text = manager.dismiss(&name, is_forced).await.map_err(failure)?;
+            let manager = manager(node).await?;
+            let notes = shimai_cluster::catalog::check_departure(&manager.consensus().latest(), &name, is_forced)?;
+            let text = manager.dismiss(&name, is_forced).await?;
             changed([vec![text], notes].concat().join("\n"))
         }
         MembershipCommand::Status { is_json } => AdminReply::new(status(node, is_json).await?, false),
@@ -317,15 +317,10 @@ async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> 
     })
 }
 
-async fn create_cluster(
-    node: &Arc<Node>,
-    name: &str,
-    addresses: &[String],
-    is_tight: bool,
-) -> Result<String, RequestError> {
+async fn create_cluster(node: &Arc<Node>, name: &str, addresses: &[String], is_tight: bool) -> Result<String, Error> {
     if node.arguments().arbiter {
-        return Err(cluster_error(
-            "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here".into(),
+        return Err(Error::new(
+            "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here",
         ));
     }
     let (mut founder, bind) = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
@@ -350,21 +345,22 @@ async fn create_cluster(
 
 /// Runs the initial commands that the configuration has no revision for yet, and returns whether there were any. The daemon
 /// may have died after it created the cluster.
-pub(super) async fn finish_creation(node: &Node) -> Result<bool, RequestError> {
+pub(super) async fn finish_creation(node: &Node) -> Result<bool, Error> {
     let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
     let done = manager.consensus().latest().revisions.len();
     for message in INITIAL_COMMANDS.iter().skip(done) {
         let words: Vec<String> = message.split(' ').map(str::to_owned).collect();
-        manager.perform(&words, "shimai", &no_progress).await.map_err(|error| from_admin_error(&error, &words))?;
+        manager.perform(&words, "shimai", &no_progress).await?;
     }
     Ok(done < INITIAL_COMMANDS.len())
 }
 
-async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[String]) -> Result<String, Failure> {
-    let token: JoinToken = token.parse().map_err(|error| RequestError::Cluster {
-        message: format!("{error}. Create one with `shimai cluster token` on a member, and pass it on standard input"),
-        is_usage: true,
-        next: Some("cluster join < FILE".into()),
+async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[String]) -> Result<String, Error> {
+    let token: JoinToken = token.parse().map_err(|error| {
+        Error::usage(format!(
+            "{error}. Create one with `shimai cluster token` on a member, and pass it on standard input"
+        ))
+        .next("cluster join < FILE")
     })?;
     let destination = token.addresses().first().copied().unwrap_or(ROUTE_PROBE_ADDRESS);
     let (new_member, bind) = new_member(node, kind, addresses, destination)?;
@@ -390,7 +386,7 @@ async fn join_and_start(
     token: &JoinToken,
     new_member: &NewMember,
     bind: &BindAddresses,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let dir = directory(node);
     let failed = |error: JoinError| from_join_error(&error, node, "cluster join");
     let mut latest = node.joins.turn().await;
@@ -407,25 +403,22 @@ async fn join_and_start(
             unfinished_join::continue_later(node, *latest);
             Err(unfinished(unfinished_join::unfinished_message(&failure.error)))
         }
-        Err(failure) => Err(failed(failure.error).into()),
+        Err(failure) => Err(failed(failure.error)),
     }
 }
 
-fn not_started(error: RequestError) -> Failure {
+fn not_started(error: impl std::fmt::Display) -> Error {
     unfinished(format!("this node is a member, but its manager has not started yet: {error}"))
 }
 
 /// The error of a join that the cluster may have committed.
-fn unfinished(message: String) -> Failure {
-    let error = RequestError::Cluster { message, is_usage: false, next: Some("cluster status".into()) };
-    Failure { kind: ErrorKind::Unfinished, error }
+fn unfinished(message: String) -> Error {
+    Error::of(ErrorKind::Unfinished, message).next("cluster status")
 }
 
 /// Handles `cluster destroy`: stops the manager and deletes this node's cluster state.
-async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String, RequestError> {
-    let refuse = |message: String, next: Option<&str>| {
-        Err(RequestError::Cluster { message, is_usage: false, next: next.map(str::to_owned) })
-    };
+async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String, Error> {
+    let refuse = |message: String, next: Option<&str>| Err(Error::new(message).with_advice(next.map(str::to_owned)));
     let dir = directory(node);
     let _turn = node.joins.turn().await;
     if !shimai_io::files::may_exist(&dir) {
@@ -489,7 +482,7 @@ fn new_member(
     kind: MemberKind,
     arguments: &[String],
     destination: SocketAddr,
-) -> Result<(NewMember, BindAddresses), RequestError> {
+) -> Result<(NewMember, BindAddresses), Error> {
     let mut bind = BindAddresses::default();
     let mut addresses =
         arguments.iter().map(|text| member_address::parse(text, &mut bind)).collect::<Result<Vec<_>, _>>()?;
@@ -524,11 +517,7 @@ fn format_addresses(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-pub(super) fn from_admin_error(error: &AdminError, arguments: &[String]) -> RequestError {
-    RequestError::Cluster { message: error.to_string(), is_usage: error.is_usage(), next: error.next(arguments) }
-}
-
-fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> RequestError {
+fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> Error {
     let next = match error {
         JoinError::Member { .. } => Some("cluster status".to_owned()),
         JoinError::NoAddress(_) => Some(format!("{arguments} --address IP")),
@@ -541,5 +530,5 @@ fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> RequestEr
         }
         JoinError::Unreachable(_) | JoinError::Identity(_) | JoinError::Store(_) => None,
     };
-    RequestError::Cluster { message: error.to_string(), is_usage: false, next }
+    Error::new(error.to_string()).with_advice(next)
 }

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use shimai_cluster::catalog::CatalogError;
 use shimai_io::task::spawn;
 use shimai_manager::AdminReply;
 use shimai_manager::consensus::NewAddresses;
+use shimai_model::Error;
 
 use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
@@ -70,7 +70,7 @@ async fn lock_member(node: &Node) -> Result<tokio::sync::MutexGuard<'_, ()>, Req
 fn add_address(addresses: &mut Vec<SocketAddr>, text: &str, bind: &mut BindAddresses) -> Result<(), RequestError> {
     let address = member_address::parse(text, bind)?;
     if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
-        return Err(CatalogError::usage(format!("other members cannot connect to {address}")).into());
+        return Err(Error::usage(format!("other members cannot connect to {address}")).into());
     }
     if !addresses.contains(&address) {
         addresses.push(address);

@@ -5,10 +5,9 @@ use shimai_cluster::catalog::check_departure;
 use shimai_cluster::catalog::promises::{Effect, lost_with};
 use shimai_cluster::commands::MembershipCommand;
 use shimai_manager::AdminReply;
+use shimai_model::Error;
 
-use super::cluster::running_manager;
-use super::cluster_json::Failure;
-use crate::host::error::RequestError;
+use crate::host::membership::manager;
 use crate::node::Node;
 
 pub(super) fn effect_views(effects: &[Effect]) -> Vec<EffectView> {
@@ -19,15 +18,13 @@ pub(super) fn effect_views(effects: &[Effect]) -> Vec<EffectView> {
 }
 
 /// Reviews `cluster leave`. The other membership commands act on this node, or on one that is no member yet.
-pub(super) async fn of_membership(node: &Node, wanted: MembershipCommand) -> Result<AdminReply, Failure> {
+pub(super) async fn of_membership(node: &Node, wanted: MembershipCommand) -> Result<AdminReply, Error> {
     let MembershipCommand::Leave { node: name, is_forced } = wanted else {
-        let message = "this command has no --dry-run".into();
-        return Err(RequestError::Cluster { message, is_usage: false, next: None }.into());
+        return Err(Error::new("this command has no --dry-run"));
     };
-    let manager = running_manager(node).await?;
-    let notes = check_departure(&manager.consensus().latest(), &name, is_forced)
-        .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
-    let mut reply = manager.review_dismissal(&name, is_forced).await.map_err(|error| Failure::of(error, &[]))?;
+    let manager = manager(node).await?;
+    let notes = check_departure(&manager.consensus().latest(), &name, is_forced)?;
+    let mut reply = manager.review_dismissal(&name, is_forced).await?;
     if !notes.is_empty() {
         reply.text =
             [vec![reply.text, "without --dry-run, the command would report:".into()], notes].concat().join("\n");
@@ -41,8 +38,8 @@ pub(super) async fn removal_reply(
     reply: &AdminReply,
     name: &str,
     absent: &[String],
-) -> Result<Change, Failure> {
-    let state = running_manager(node).await?.consensus().latest();
+) -> Result<Change, Error> {
+    let state = manager(node).await?.consensus().latest();
     let lost = lost_with(&state, name, absent).into_iter();
     Ok(build!(Change {
         changed: reply.is_changed,

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, CatalogError, Edit, GrantChange};
+use shimai_cluster::catalog::{self, Edit, GrantChange};
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::Timestamp;
 use shimai_control::{Request, Response};
 use shimai_io::clock;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::state::{DiskState, Role};
 
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Declares this node's copy of a managed resource to be the good one.
 pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let name = request.resource.as_deref().unwrap_or_default();
-    if let Err(error @ RequestError::Unknown { .. }) = node.require(name) {
+    if let Err(error @ (RequestError::Unknown { .. } | RequestError::Command(_))) = node.require(name) {
         return Err(error);
     }
     check_no_missed_rollback(node, name)?;
@@ -44,7 +45,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     running.volumes(request.volume)?;
     if running.resource().volumes.iter().any(|volume| volume.disk.is_none()) {
         let message = format!("this node has no copy of {name}; force the node that has the data to keep");
-        return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("status {name}")) });
+        return Err(Error::new(message).next(format!("status {name}")).into());
     }
     check_force_has_effect(node, &running).await?;
     record_rules(node, request, Some(&running)).await?;
@@ -69,7 +70,7 @@ fn check_no_missed_rollback(node: &Node, name: &str) -> Result<(), RequestError>
         return Ok(());
     }
     let message = format!("cannot force {name} on {own}: its disk has missed a rollback; take that disk back instead");
-    Err(CatalogError::new(message).next(format!("volume replace-disk {name} {own} --undo")).into())
+    Err(Error::new(message).next(format!("volume replace-disk {name} {own} --undo")).into())
 }
 
 /// Refuses a force of the empty disk that a copy has got because its own was newer than the log.
@@ -86,7 +87,7 @@ async fn check_is_not_empty(node: &Node, name: &str) -> Result<(), RequestError>
     let message = format!(
         "cannot force {name} on {own}: its copy is empty, because the disk with its data is newer than the cluster log"
     );
-    Err(CatalogError::new(message).next(command).into())
+    Err(Error::new(message).next(command).into())
 }
 
 /// Fails for a copy that cannot start because its preparation keeps failing, as after a missed grow in a full pool.
@@ -96,7 +97,7 @@ pub(crate) fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestEr
     let is_unprepared = state.catalog().volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
     let Some(problem) = volumes::problem(node, name).filter(|_| is_unprepared) else { return Ok(()) };
     let message = format!("{name} cannot start on {own} until that node has prepared its disk: {problem}");
-    Err(CatalogError::new(message).next(format!("why {name}")).into())
+    Err(Error::new(message).next(format!("why {name}")).into())
 }
 
 /// Forces the grant. An overdue schedule runs directly after that, so a snapshot with newer data is protected first.
@@ -125,13 +126,13 @@ async fn check_force_has_effect(node: &Node, running: &RunningResource) -> Resul
     };
     let minimum = status.minimum;
     let error = if state.catalog().volumes.contains_key(name) {
-        CatalogError::new(format!(
+        Error::new(format!(
             "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or lower the minimum"
         ))
         .next(format!("volume set {name} quorum=off"))
     } else {
         let service = catalog::volume_service(&effective::written(&state), name).unwrap_or_else(|| name.to_owned());
-        CatalogError::new(format!(
+        Error::new(format!(
             "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or demote it, force it \
              again, and set target-role=Started"
         ))
@@ -158,7 +159,7 @@ async fn record_rules(
     running.volumes(request.volume)?;
     if running.status().await?.volumes.iter().any(|volume| volume.disk <= DiskState::Negotiating) {
         let message = format!("a disk of {name} is not attached on this node; nothing was changed");
-        return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) });
+        return Err(Error::new(message).next(format!("why {name}")).into());
     }
     let mut set =
         multi_copy.map(|_| crate::resources::multi_copy::copy_set(&node.config_for(name)?, name)).transpose()?;
@@ -168,13 +169,13 @@ async fn record_rules(
     Ok(manager.update_catalog(|edit| replace_record(edit, name, set.as_ref())).await?)
 }
 
-fn replace_record(edit: &mut Edit<'_>, name: &str, set: Option<&CopySet>) -> Result<(), CatalogError> {
+fn replace_record(edit: &mut Edit<'_>, name: &str, set: Option<&CopySet>) -> Result<(), Error> {
     if edit.state.grants.copies(name).is_some() == set.is_some() {
         return Ok(());
     }
     if let Some(holder) = catalog::holder(edit.state, name).filter(|holder| catalog::is_online(edit.state, holder)) {
         let message = format!("{holder} serves {name} with another set of hosts than this node's configuration has");
-        return Err(CatalogError::new(message).next(format!("node standby {holder}")));
+        return Err(Error::new(message).next(format!("node standby {holder}")));
     }
     edit.change_grant(name, GrantChange::Clear);
     if let Some(set) = set {

@@ -3,31 +3,31 @@
 use std::sync::Arc;
 
 use shimai_api::membership::{InitCluster, JoinCluster, RemoveNode, SetAttributes};
-use shimai_api::{ApiError, Change, ErrorKind, Membership, build};
+use shimai_api::{Change, ErrorKind, Membership, build};
 use shimai_cluster::commands::{ClusterCommand, Flags, MembershipCommand};
 use shimai_cluster::state::timeouts::Timeouts;
 use shimai_io::task::spawn;
+use shimai_model::Error;
 
-use super::cluster::{change_members, execute_as, running_manager};
-use super::cluster_json::Failure;
+use super::cluster::{change_members, execute_as};
 use super::{Caller, cluster_recovery, dry_runs};
 use crate::host::error::RequestError;
-use crate::host::membership::cluster_error;
+use crate::host::membership::manager;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
 
 /// Performs the change to its end, even if the client disconnects.
-pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<Change, ApiError> {
+pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<Change, Error> {
     if let Membership::Remove(removal @ RemoveNode { dry_run: true, .. }) = &request {
-        return review_removal(node, removal).await.map_err(|failure| failure.api_error());
+        return review_removal(node, removal).await;
     }
     let (node, caller) = (Arc::clone(node), caller.clone());
     let task = spawn(async move { change(&node, &caller, request).await });
     let result = task.await.unwrap_or_else(|_| Err(RequestError::Interrupted.into()));
-    result.map(|changed| build!(Change { changed })).map_err(|failure| failure.api_error())
+    result.map(|changed| build!(Change { changed }))
 }
 
-async fn review_removal(node: &Arc<Node>, removal: &RemoveNode) -> Result<Change, Failure> {
+async fn review_removal(node: &Arc<Node>, removal: &RemoveNode) -> Result<Change, Error> {
     let wanted = MembershipCommand::Leave { node: removal.node.clone(), is_forced: removal.force };
     let flags = Flags { is_conditional: true, is_dry_run: true, ..Flags::default() };
     let reply = change_members(node, wanted, flags).await?;
@@ -35,13 +35,13 @@ async fn review_removal(node: &Arc<Node>, removal: &RemoveNode) -> Result<Change
 }
 
 /// Creates a token for the node `name`.
-pub(super) async fn join_token(node: &Node, name: String) -> Result<String, ApiError> {
-    let manager = running_manager(node).await.map_err(|failure| failure.api_error())?;
-    manager.invite(Some(name)).map_err(|error| Failure::of(error, &[]).api_error())
+pub(super) async fn join_token(node: &Node, name: String) -> Result<String, Error> {
+    let manager = manager(node).await?;
+    manager.invite(Some(name))
 }
 
 /// Returns whether anything has changed.
-async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<bool, Failure> {
+async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<bool, Error> {
     match request {
         Membership::Init(InitCluster { name, addresses, .. }) => {
             check_word(&name)?;
@@ -78,25 +78,25 @@ async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Resul
 }
 
 /// Changes the members unless they are as wanted. A repetition waits for the first request.
-async fn change_once(node: &Arc<Node>, wanted: MembershipCommand) -> Result<bool, Failure> {
+async fn change_once(node: &Arc<Node>, wanted: MembershipCommand) -> Result<bool, Error> {
     let _turn = node.recovery.commands.lock().await;
     Ok(change_members(node, wanted, Flags { is_conditional: true, ..Flags::default() }).await?.is_changed)
 }
 
-async fn run_command(node: &Node, caller: &Caller, arguments: &[String]) -> Result<bool, Failure> {
+async fn run_command(node: &Node, caller: &Caller, arguments: &[String]) -> Result<bool, Error> {
     let command = ClusterCommand::parse(arguments);
     Ok(execute_as(node, caller, &command, &Arc::new(ReplySink::discarding())).await?.is_changed)
 }
 
 /// Refuses a name that the command language would read as an option or as a pair.
-fn check_word(name: &str) -> Result<(), RequestError> {
+fn check_word(name: &str) -> Result<(), Error> {
     if name.is_empty() || name.starts_with('-') || name.contains('=') {
         let message = format!("invalid name {name:?}: it must not be empty, start with - or contain =");
-        return Err(RequestError::Cluster { message, is_usage: true, next: None });
+        return Err(Error::usage(message));
     }
     Ok(())
 }
 
-fn unsupported() -> Failure {
-    Failure { kind: ErrorKind::Unsupported, error: cluster_error("this version does not support the request".into()) }
+fn unsupported() -> Error {
+    Error::of(ErrorKind::Unsupported, "this version does not support the request")
 }

@@ -15,4 +15,4 @@ pub(super) mod storage_commands;
 mod views;
 pub(super) mod why;
 
-pub(super) use self::call::{Caller, call};
+pub(super) use self::call::{Caller, FailedRequest, call};

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::view::{HealthStatus, HealthView, PoolView, VolumeView};
-use shimai_api::{ApiError, ErrorKind, Id, OperationQuery, Reply, Request, Watch, build};
-use shimai_cluster::catalog::{CatalogError, RequestRecord};
+use shimai_api::{ErrorKind, Id, OperationQuery, Reply, Request, Watch, build};
+use shimai_cluster::catalog::RequestRecord;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use shimai_watch::activity::problem;
 use shimai_watch::cluster_view;
-use shimai_watch::storage_query::{self, named, not_found};
-use shimai_watch::storage_view::{self, api_error, operation_view};
+use shimai_watch::storage_query::{self, named};
+use shimai_watch::storage_view::{self, operation_view};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -40,31 +42,30 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_SECONDS_DEFAULT: u32 = 30;
 const WATCH_SECONDS_MAX: u32 = 300;
 
-pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<Reply, ApiError> {
+pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<Reply, Error> {
     match request {
         Request::Health => return Ok(Reply::Health(health_view(node).await)),
         Request::Summary => return Ok(Reply::Summary(Box::new(summary::of_cluster(node).await))),
         Request::Activity(name) => return summary::volume_activity(node, name).await.map(Reply::Activity),
         Request::Why(name) => return summary::why(node, name).await.map(Reply::Why),
-        Request::Operation(query) => return operation(node, query, out).await.map_err(api_error),
+        Request::Operation(query) => return operation(node, query, out).await,
         Request::Cluster(watch) => {
             return Ok(Reply::Cluster(Box::new(cluster_watch::next_view(node, watch.after, wait_limit(watch)).await)));
         }
-        Request::Watch(watch) => wait_for_change(node, watch).await.map_err(api_error)?,
+        Request::Watch(watch) => wait_for_change(node, watch).await?,
         _ => {}
     }
-    let manager = membership::manager(node).await.map_err(|error| api_error(error.into()))?;
+    let manager = membership::manager(node).await?;
     // The state is not older than the version in the reply, so a watch from that version misses nothing.
     let mut view = from_log(&manager);
     let state = manager.consensus().latest();
     let mut reply = match request {
-        Request::Definition(name) => Reply::Definition(dump(&state, name).map_err(api_error)?),
+        Request::Definition(name) => Reply::Definition(dump(&state, name)?),
         Request::Nodes(selection) => {
-            let missing = |node: &str| not_found(format!("there is no node {node:?} in this cluster"), "node list");
             let (facts, mut versions) = tokio::join!(cluster_watch::member_facts(&manager), manager.versions());
             let mut members = cluster_view::members(&state, &facts);
             members.iter_mut().for_each(|member| member.version = versions.remove(&member.name));
-            Reply::Nodes(view.list(named(&members, &selection.name, |it| &it.name, missing)?))
+            Reply::Nodes(view.list(named(Object::Node, &members, &selection.name, |it| &it.name)?))
         }
         Request::Operations(selection) => {
             let records = state
@@ -105,7 +106,7 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
 }
 
 /// Returns at a later version, at a change of the quorum, or after the time that the watch allows.
-async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), CatalogError> {
+async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), Error> {
     let Some(after) = watch.after else { return Ok(()) };
     let manager = membership::manager(node).await?;
     let (mut states, mut quorum) = (manager.consensus().state(), manager.consensus().has_quorum());
@@ -123,7 +124,7 @@ fn wait_limit(watch: &Watch) -> Duration {
     Duration::from_secs(watch.wait_seconds.unwrap_or(WATCH_SECONDS_DEFAULT).min(WATCH_SECONDS_MAX).into())
 }
 
-async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, CatalogError> {
+async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, Error> {
     let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
     let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog().request(id).is_some()).await.is_ok() })
         .await;
@@ -135,9 +136,9 @@ async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) ->
     Ok(Reply::Operation(Box::new(operation_view(&state, request_record(&state, id)?))))
 }
 
-pub(super) fn request_record(state: &ClusterState, id: u64) -> Result<&RequestRecord, CatalogError> {
+pub(super) fn request_record(state: &ClusterState, id: u64) -> Result<&RequestRecord, Error> {
     let message = || format!("there is no operation {}; only the recent ones are kept", Id(id));
-    state.catalog().request(id).ok_or_else(|| CatalogError::of(ErrorKind::NotFound, message()).next("operation list"))
+    state.catalog().request(id).ok_or_else(|| Error::of(ErrorKind::NotFound, message()).next("operation list"))
 }
 
 async fn health_view(node: &Arc<Node>) -> HealthView {
@@ -152,11 +153,12 @@ async fn health_view(node: &Arc<Node>) -> HealthView {
     build!(HealthView { status, backup_age_seconds, warnings: found.into_iter().map(problem).collect() })
 }
 
-fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
+fn dump(state: &ClusterState, name: &str) -> Result<String, Error> {
     let volume = state.catalog().volume(name)?;
     if volume.copies.is_empty() {
-        return Err(CatalogError::of(ErrorKind::Busy, format!("{name} is still being created"))
-            .next(format!("volume show {name}")));
+        return Err(
+            Error::of(ErrorKind::Busy, format!("{name} is still being created")).next(format!("volume show {name}"))
+        );
     }
     Ok(definition::render(state, name, volume).trim_end().to_owned())
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use shimai_cluster::catalog::Catalog;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_control::{Request, Response};
+use shimai_model::Error;
 use shimai_watch::why::Why;
 
-use super::cluster_json::Failure;
+use super::cluster_json::send_error;
 use super::query::restrict_to_volume;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::{ReplySink, send_json};
@@ -24,7 +25,7 @@ pub(crate) async fn answer(node: &Node, request: &Request, out: &ReplySink) -> R
     why.placement.take_if(|_| request.volume.is_some());
     let mut notes = Vec::new();
     match (add_local(node, request.volume, &mut why, &mut notes).await, request.options.json) {
-        (Err(error), true) => return Err(Failure::from(error).send(out).await),
+        (Err(error), true) => return Err(send_error(error.into(), out).await.into()),
         (Ok(()), true) => send_json(&why.json(), out).await,
         (result, false) => {
             for paragraph in why.text().into_iter().chain(notes) {
@@ -116,7 +117,10 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Finding, R
     }
     let config = match node.config_for(name) {
         Ok(config) => config,
-        Err(problem) => return Ok(unusable_configuration(name, &problem)),
+        Err(problem) => {
+            node.check_is_known(name)?;
+            return Ok(unusable_configuration(name, &problem));
+        }
     };
     let resource = node.resolve(&config, name)?;
     volumes(&resource, volume)?;
@@ -130,10 +134,10 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Finding, R
     let is_in_cluster = node.try_manager().is_some_and(|manager| manager.has_grants(name).is_some());
     if resource.is_multi_copy()
         && !is_in_cluster
-        && let Err(RequestError::Cluster { message, next, .. }) = multi_copy::check_management(node, name)
+        && let Err(RequestError::Command(Error { message, advice, .. })) = multi_copy::check_management(node, name)
     {
         let rule = "the cluster's log records which copies have every acknowledged write";
-        let command = next.map(|next| format!("shimai {next}")).unwrap_or_default();
+        let command = advice.map(|next| format!("shimai {next}")).unwrap_or_default();
         return Ok(Code::NotUp.finding(name, message, rule, command));
     }
     if let Some(failure) = node.up_failure(name) {

@@ -9,13 +9,14 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use shimai_api::ErrorKind;
 use shimai_cluster::catalog::{
-    self, CHECKSUM_DISK_OPTION, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
+    self, CHECKSUM_DISK_OPTION, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
 };
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::syntax::Options;
 use shimai_config::{Config, MetaDisk, ResolveError, Resource};
 use shimai_manager::{Manager, SupportedLevel};
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 use shimai_model::state::{ConnectionState, DiskState, Role};
@@ -66,7 +67,7 @@ pub(crate) struct Adoption {
 
 impl Adoption {
     /// Adds the volume to the catalog, and returns its hosts.
-    pub(crate) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, CatalogError> {
+    pub(crate) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, Error> {
         let mut volume = self.volume.clone();
         self.level.require(edit);
         if volume.has_default_checksums() && edit.has_safe_defaults_level() {
@@ -91,10 +92,10 @@ pub(crate) async fn inspect(
     state: &ClusterState,
     name: &str,
     pool: Option<&str>,
-) -> Result<Adoption, CatalogError> {
+) -> Result<Adoption, Error> {
     catalog::check_name("volume", name)?;
     if state.catalog().volumes.contains_key(name) {
-        return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))
+        return Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already"))
             .next(format!("volume show {name}")));
     }
     let (set, mut hosts) = (catalog::copy_set(state, name), BTreeMap::<String, ExistingCopy>::new());
@@ -107,7 +108,7 @@ pub(crate) async fn inspect(
         {
             continue;
         }
-        let copy = reply.map_err(|why| CatalogError::new(format!("cannot adopt {name} on {node}: {why}")))?;
+        let copy = reply.map_err(|why| Error::new(format!("cannot adopt {name} on {node}: {why}")))?;
         hosts.extend(copy.map(|copy| (node.clone(), copy)));
     }
     share_automatic_checksum_disk(&mut hosts);
@@ -132,12 +133,12 @@ fn share_automatic_checksum_disk(hosts: &mut BTreeMap<String, ExistingCopy>) {
 }
 
 /// The record of the volume, if the hosts describe the same resource.
-fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, CatalogError> {
+fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, Error> {
     let nodes = node_list(hosts.keys());
     let [one, other] = hosts.values().collect::<Vec<_>>()[..] else {
         return Err(match hosts.is_empty() {
-            true => CatalogError::of(ErrorKind::NotFound, format!("no online node defines {name} in its .res files")),
-            false => CatalogError::new(format!(
+            true => Error::of(ErrorKind::NotFound, format!("no online node defines {name} in its .res files")),
+            false => Error::new(format!(
                 "cannot adopt {name}: it must be on two online nodes of this cluster, but is on {nodes}"
             )),
         }
@@ -160,10 +161,8 @@ fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, 
     Ok(volume)
 }
 
-fn definitions_differ(name: &str, nodes: &str, what: &str) -> CatalogError {
-    CatalogError::new(format!(
-        "cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first"
-    ))
+fn definitions_differ(name: &str, nodes: &str, what: &str) -> Error {
+    Error::new(format!("cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first"))
 }
 
 /// The record of a multi-copy volume, if each host of its copy set describes the same resource.
@@ -171,13 +170,13 @@ fn merged_multi_copy(
     name: &str,
     set: Option<&CopySet>,
     hosts: &BTreeMap<String, ExistingCopy>,
-) -> Result<Volume, CatalogError> {
+) -> Result<Volume, Error> {
     let no_primary =
-        || CatalogError::new(format!("cannot adopt {name}: it has never had a Primary")).next(format!("why {name}"));
+        || Error::new(format!("cannot adopt {name}: it has never had a Primary")).next(format!("why {name}"));
     let set = set.ok_or_else(no_primary)?;
     if let Some(node) = set.hosts.keys().find(|node| !hosts.contains_key(*node)) {
         let message = format!("cannot adopt {name}: its host {node} is offline, or does not define it");
-        return Err(CatalogError::new(message).next("node list"));
+        return Err(Error::new(message).next("node list"));
     }
     let serving = set.copies().find(|(_, host)| host.site == set.site).and_then(|(node, _)| hosts.get(node));
     let serving = serving.ok_or_else(no_primary)?;
@@ -214,10 +213,10 @@ fn put_under_cluster_control(
     edit: &mut Edit<'_>,
     name: &str,
     hosts: &BTreeMap<String, ExistingCopy>,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let configuration = edit.configuration();
     if effective::unprotected_volumes(&configuration).values().any(|resource| resource == name) {
-        return Err(CatalogError::new(format!("cannot adopt {name}: its peer runs kernel DRBD")));
+        return Err(Error::new(format!("cannot adopt {name}: its peer runs kernel DRBD")));
     }
     let is_resource = catalog::volume_service(&configuration, name).is_some();
     let has_pair_record = catalog::copy_set(edit.state, name).is_none();
@@ -225,14 +224,14 @@ fn put_under_cluster_control(
         return Ok(());
     }
     if let Some((node, _)) = hosts.iter().find(|(_, host)| host.is_primary) {
-        return Err(CatalogError::new(format!(
+        return Err(Error::new(format!(
             "cannot adopt {name}: the cluster must restart it, but it is Primary on {node}; run `shimai secondary {name}` there first"
         )));
     }
     let generation = hosts.values().map(|host| host.generation).max().unwrap_or_default();
     if !hosts.values().all(|host| host.is_in_sync && host.generation == generation) {
         let message = format!("cannot adopt {name}: its copies must be connected and UpToDate");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     if !is_resource {
         edit.configure(
@@ -263,7 +262,7 @@ pub(crate) enum AdoptError {
     NotAnAddress { host: String },
 }
 
-impl From<AdoptError> for CatalogError {
+impl From<AdoptError> for Error {
     fn from(error: AdoptError) -> Self {
         Self::new(error.to_string())
     }

@@ -14,8 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shimai_backup::named::Task;
 use shimai_backup::{self as backup, Daemon, Job, Location, Output};
-use shimai_cluster::catalog::CatalogError;
 use shimai_control::Response;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -68,7 +68,7 @@ impl BackupError {
 
 impl From<BackupError> for RequestError {
     fn from(error: BackupError) -> Self {
-        CatalogError::of(ErrorKind::Failed, error.to_string()).into()
+        Error::of(ErrorKind::Failed, error.to_string()).into()
     }
 }
 
@@ -200,7 +200,7 @@ fn run_worker(argument: &OsStr) -> ExitCode {
         Ok(()) => (Line::Done, ExitCode::SUCCESS),
         Err(error) if error.is::<backup::check::Damaged>() => (Line::Damaged(error.to_string()), ExitCode::FAILURE),
         Err(error) => {
-            let kind = error.downcast_ref::<CatalogError>().map_or(ErrorKind::Failed, CatalogError::kind);
+            let kind = error.downcast_ref::<Error>().map_or(ErrorKind::Failed, |it| it.kind);
             (Line::Failed(format!("{error:#}"), kind), ExitCode::FAILURE)
         }
     };
@@ -212,7 +212,7 @@ fn run_worker(argument: &OsStr) -> ExitCode {
 fn check_exists(location: &Location) -> anyhow::Result<()> {
     if let Location::Directory(directory) = location {
         let parent = directory.parent().filter(|_| directory.ends_with(backup::listing::ON_DEMAND));
-        check_writable(parent.unwrap_or(directory)).map_err(CatalogError::from)?;
+        check_writable(parent.unwrap_or(directory)).map_err(Error::from)?;
     }
     Ok(())
 }

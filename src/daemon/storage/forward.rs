@@ -16,14 +16,16 @@ use serde::{Deserialize, Serialize};
 use shimai_api::{Change, ForwardBackup, Note, build};
 use shimai_backup as backup;
 use shimai_backup::requests::PrimaryRequest;
+use shimai_cluster::catalog;
 use shimai_cluster::catalog::forwarding_gate::snapshot_server;
-use shimai_cluster::catalog::{self, CatalogError};
 use shimai_control::private_request::VerifyCommand;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::random::random_u64;
 use shimai_io::task::spawn;
 use shimai_manager::consensus::MemberCall;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::lookup::Object;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -77,11 +79,11 @@ pub(crate) async fn to_primary(
 }
 
 /// Has another node take a backup. The result is unchanged if none can.
-pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &ReplySink) -> Result<Change, CatalogError> {
+pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &ReplySink) -> Result<Change, Error> {
     let ForwardBackup { volume, snapshot, directory, full, keep, recipients, no_encryption, stall_seconds, .. } =
         request;
     if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
-        return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
+        return Err(Error::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
     let job = Job::Backup(backup::Job {
         resource: volume.clone(),
@@ -104,7 +106,7 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
         return Ok(Change::default());
     };
     if let Some(why) = last.complaint() {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::Failed,
             format!("the backup of {volume} was forwarded to {primary}, and has failed there: {why}"),
         ));
@@ -116,22 +118,22 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
 }
 
 /// A node that can read a snapshot, unless this one can.
-fn other_node_with_snapshot(node: &Node, name: &str, snapshot: &str) -> Result<Option<String>, CatalogError> {
+fn other_node_with_snapshot(node: &Node, name: &str, snapshot: &str) -> Result<Option<String>, Error> {
     let Some(state) = node.try_manager().and_then(|it| it.current_state()) else { return Ok(None) };
     let Some(volume) = state.catalog().volumes.get(name) else { return Ok(None) };
-    let record = volume.snapshots.get(snapshot).ok_or_else(|| CatalogError::no_snapshot(name, snapshot))?;
+    let record = Object::Snapshot(name).find(&volume.snapshots, snapshot)?;
     match snapshot_server(&state, name, snapshot, node.name()) {
         Some(server) => Ok(Some(server).filter(|it| it != node.name())),
         None if record.parts.contains_key(node.name()) => Ok(None),
         None => {
             let message = format!("cannot back up {name}@{snapshot}: no online node that runs the volume has it");
-            Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("snapshot list {name}")))
+            Err(Error::of(ErrorKind::Unavailable, message).next(format!("snapshot list {name}")))
         }
     }
 }
 
 /// Explains why a backup is not forwarded, if this node cannot take it either.
-fn check_runs_here(node: &Node, name: &str) -> Result<(), CatalogError> {
+fn check_runs_here(node: &Node, name: &str) -> Result<(), Error> {
     let Some(state) = node.try_manager().map(|it| it.consensus().latest()) else { return Ok(()) };
     let Some(volume) = state.catalog().volumes.get(name).filter(|it| it.host(node.name()).is_none()) else {
         return Ok(());
@@ -140,7 +142,7 @@ fn check_runs_here(node: &Node, name: &str) -> Result<(), CatalogError> {
     let message = format!(
         "this node has no copy of {name}, and cannot forward the backup without quorum and a Primary; run it on one of these nodes: {nodes}"
     );
-    Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
+    Err(Error::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
 }
 
 /// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can, but a backup needs a copy
@@ -165,7 +167,7 @@ pub(super) async fn relay(
     job: Job,
     out: &ReplySink,
     mut lines: Option<&mut Vec<String>>,
-) -> Result<Option<Response>, CatalogError> {
+) -> Result<Option<Response>, Error> {
     let id = random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
     let mut question = Question::Start { id, job };
     loop {
@@ -183,7 +185,7 @@ pub(super) async fn relay(
             Err(AskError::Unsupported { .. }) => return Ok(None),
             Err(why) => {
                 let message = format!("the command was forwarded to {primary}, and its outcome is unknown: {why}");
-                return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")));
+                return Err(Error::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")));
             }
         }
         question = Question::Next { id };

@@ -5,13 +5,12 @@ use std::path::Path;
 
 use shimai_api::ErrorKind;
 use shimai_api::action::ImportVolume;
-use shimai_cluster::catalog::{
-    Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Snapshot, SnapshotState, Volume,
-};
+use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Snapshot, SnapshotState, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
 use shimai_metadata::layout::Placement;
+use shimai_model::Error;
 use shimai_pool_disks::{Condition, FoundDisk, condition};
 
 use super::node::Node;
@@ -28,11 +27,7 @@ struct UnusedDisks {
 }
 
 /// Finds what a request asks for. The result lacks the generation, which [`prepare`] returns.
-pub(crate) fn find(
-    node: &Node,
-    state: &ClusterState,
-    request: &ImportVolume,
-) -> Result<(Import, Condition), CatalogError> {
+pub(crate) fn find(node: &Node, state: &ClusterState, request: &ImportVolume) -> Result<(Import, Condition), Error> {
     let catalog = state.catalog();
     let UnusedDisks { found, records } = scan(node, catalog, request)?;
     let mut chosen = choose(&found, node.name(), request)?.clone();
@@ -87,7 +82,7 @@ fn add_ancestors(
     catalog: &Catalog,
     records: &BTreeMap<DiskId, Disk>,
     snapshots: &mut BTreeMap<String, (Snapshot, Disk)>,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let mut unvisited = Vec::from_iter(snapshots.values().cloned());
     while let Some((child, disk)) = unvisited.pop() {
         let pool = PoolStorage::open(node.state_dir(), catalog, disk.pool.as_deref().unwrap_or_default())?;
@@ -114,7 +109,7 @@ fn is_replaced(catalog: &Catalog, disk: DiskId) -> bool {
     catalog.tombstones.get(&disk).is_some_and(|tombstone| tombstone.has_successor())
 }
 
-fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, CatalogError> {
+fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, Error> {
     let (only, former) =
         (request.pool.as_deref(), request.disk.map(|id| DiskId(id.0)).filter(|id| is_replaced(catalog, *id)));
     let all = catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]);
@@ -137,7 +132,7 @@ fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<Unused
                 record.path = storage.image_path(&record)?.display().to_string();
             }
             if let Some(Disk { path: other, .. }) = records.insert(disk.id, record) {
-                return Err(CatalogError::new(format!("{path} and {other} have the same id; choose one with --pool")));
+                return Err(Error::new(format!("{path} and {other} have the same id; choose one with --pool")));
             }
             found.push(disk);
         }
@@ -147,7 +142,7 @@ fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<Unused
     Ok(UnusedDisks { found, records })
 }
 
-fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Result<&'a FoundDisk, CatalogError> {
+fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Result<&'a FoundDisk, Error> {
     let name = &request.volume;
     let is_copy = |disk: &FoundDisk| disk.volume() == name && matches!(disk.role(), Some(DiskRole::Copy { .. }));
     // A disk without a description may be the newer one, from a rollback just before the end.
@@ -159,8 +154,8 @@ fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Res
     };
     let error = match (&found.iter().filter(is_candidate).collect::<Vec<_>>()[..], request.disk) {
         ([only], _) => return Ok(only),
-        ([], Some(id)) => CatalogError::of(ErrorKind::NotFound, format!("no pool on {node} has an unused disk {id}")),
-        ([], None) => CatalogError::of(
+        ([], Some(id)) => Error::of(ErrorKind::NotFound, format!("no pool on {node} has an unused disk {id}")),
+        ([], None) => Error::of(
             ErrorKind::NotFound,
             format!(
                 "no pool on {node} has an unused copy of {name}; run this on the node with the disk, after `shimai pool create` for its storage"
@@ -168,18 +163,18 @@ fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Res
         ),
         (several, _) => {
             let ids = several.iter().map(|disk| disk.id.to_string()).collect::<Vec<_>>().join(", ");
-            CatalogError::new(format!("several disks may hold {name}; choose one with --disk: {ids}"))
+            Error::new(format!("several disks may hold {name}; choose one with --disk: {ids}"))
         }
     };
     Err(error.next("pool scan PATH"))
 }
 
 /// Activates the chosen disk, and reads its metadata.
-fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> Result<(), CatalogError> {
+fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> Result<(), Error> {
     let (path, pool) = (&disk.path, disk.pool.as_deref().unwrap_or_default());
     let storage = PoolStorage::open(node.state_dir(), catalog, pool)?;
     if !storage.exists(disk)? {
-        return Err(CatalogError::new(format!(
+        return Err(Error::new(format!(
             "the name of {path} does not fit the pool {pool}; create the pool with --thin if and only if the name has `.thin-`"
         )));
     }
@@ -195,7 +190,7 @@ fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> 
     }
     chosen.metadata = read_found_metadata(&chosen.path);
     if chosen.metadata.is_none() || matches!(chosen.role(), Some(DiskRole::Snapshot { .. })) {
-        return Err(CatalogError::new(format!(
+        return Err(Error::new(format!(
             "{path} is a snapshot or has no usable metadata; import a copy of its volume, or write its data to a raw image with `shimai pool extract`"
         )));
     }
@@ -203,9 +198,9 @@ fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> 
 }
 
 /// Makes the disk a good copy without peers, and returns its generation. It fails while a replica has the disk attached.
-pub(crate) fn prepare(disk: &Disk, size: u64) -> Result<u64, CatalogError> {
+pub(crate) fn prepare(disk: &Disk, size: u64) -> Result<u64, Error> {
     // Two imports of one disk must write the same value, because only one is committed. Small values have special meanings.
     let generation = (disk.id.0 | 0x100) & !1;
-    reset_for_import(Path::new(&disk.path), size, generation).map_err(|error| CatalogError::new(error.to_string()))?;
+    reset_for_import(Path::new(&disk.path), size, generation).map_err(|error| Error::new(error.to_string()))?;
     Ok(generation)
 }

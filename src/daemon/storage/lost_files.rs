@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::catalog::promises::ReviewOptions;
-use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::ClusterState;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::time::Instant;
 
 use super::probe;
@@ -62,7 +63,7 @@ async fn replace(
     name: &str,
     node: &str,
     pool: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let offers = probe::offers(manager, state, None, |it| (it == node).then(|| pool.to_owned())).await;
     let plan = |edit: &mut Edit<'_>| {
         let volume = edit.state.catalog().volume(name)?;

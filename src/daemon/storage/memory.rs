@@ -1,24 +1,19 @@
 //! Decides whether this node has the memory for a change of a volume. A command asks before it plans, and each step checks again.
 
-use shimai_cluster::catalog::{CatalogError, Volume};
+use shimai_cluster::catalog::Volume;
 use shimai_cluster::state::ClusterState;
 use shimai_engine::memory::{self, MULTI_COPY_SLOTS};
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
 /// The memory that a change leaves for the buffers of the running volumes.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Checks that `node`, which is this one, can run the volume `name` with this size and these rules.
-pub(super) fn check(
-    state: &ClusterState,
-    node: &str,
-    name: &str,
-    size: u64,
-    is_multi_copy: bool,
-) -> Result<(), CatalogError> {
+pub(super) fn check(state: &ClusterState, node: &str, name: &str, size: u64, is_multi_copy: bool) -> Result<(), Error> {
     let present = state.catalog().volumes.get(name).filter(|volume| volume.copies.contains_key(node));
     memory::check(name, node, added_bytes(present, size, is_multi_copy), RESERVE_BYTES)
-        .map_err(|lack| CatalogError::of(ErrorKind::NoSpace, lack.to_string()))
+        .map_err(|lack| Error::of(ErrorKind::NoSpace, lack.to_string()))
 }
 
 /// The memory that is needed beyond that of the `present` copy. A bitmap exchange takes a second bitmap for each slot.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use shimai_api::ErrorKind;
 use shimai_api::view::ChecksumView;
 use shimai_cluster::address::parameters::VipParameters;
-use shimai_cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, Volume};
+use shimai_cluster::catalog::{self, NodeOffer, NodeOffers, Volume};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::Resource;
 use shimai_engine::Inspection;
@@ -22,6 +22,7 @@ use shimai_io::task::{boxed, spawn_blocking};
 use shimai_manager::Manager;
 use shimai_manager::address::{LinkFault, TrialError, try_addresses};
 use shimai_manager::agents::FrontEnd;
+use shimai_model::Error;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use tokio::task::JoinSet;
 
@@ -231,9 +232,9 @@ impl Needs {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Host {
-    objection: Option<CatalogError>,
+    objection: Option<Error>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    lack_of_memory: Option<CatalogError>,
+    lack_of_memory: Option<Error>,
     is_in_files: bool,
     can_change_peer: bool,
     minors: Vec<u32>,
@@ -320,7 +321,7 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
             }
             Err(why) => {
                 is_silent = matches!(why, member_calls::AskError::NoReply(_));
-                offer.objection = Some(CatalogError::new(why.to_string()).with_kind(why.kind()).next("node list"))
+                offer.objection = Some(Error::new(why.to_string()).with_kind(why.kind()).next("node list"))
             }
         }
     }
@@ -330,7 +331,7 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
             Err(why) => {
                 is_silent = matches!(why, member_calls::AskError::NoReply(_));
                 offer.objection = Some(
-                    CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}"))
+                    Error::new(format!("cannot use the pool {pool} on {node}: {why}"))
                         .with_kind(why.kind())
                         .next("pool list"),
                 )
@@ -353,30 +354,30 @@ pub(crate) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, to
 }
 
 /// Why a new virtual IP would not start on this node.
-async fn address_objection(node: &str, vip: &str) -> Option<CatalogError> {
+async fn address_objection(node: &str, vip: &str) -> Option<Error> {
     // The catalog refuses an address that does not parse.
     let parameters = VipParameters::parse(&[("address".to_owned(), vip.to_owned())].into()).ok()?;
     let error = try_addresses(&parameters).await.err()?;
     let message = format!("cannot use the virtual IP {vip} on {node}: {error}");
     Some(match error {
         TrialError::Taken { .. } | TrialError::Link(LinkFault::Foreign { .. }) => {
-            CatalogError::of(ErrorKind::Conflict, message)
+            Error::of(ErrorKind::Conflict, message)
         }
-        TrialError::Link(_) => CatalogError::usage(message),
-        _ => CatalogError::new(message),
+        TrialError::Link(_) => Error::usage(message),
+        _ => Error::new(message),
     })
 }
 
 fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Host {
     let lack = check_needs(node.name(), needs, uses_fuse).err();
-    let mut host = Host { objection: lack.map(|lack| CatalogError::new(lack.to_string())), ..Host::default() };
+    let mut host = Host { objection: lack.map(|lack| Error::new(lack.to_string())), ..Host::default() };
     if let Some(directory) = &needs.directory
         && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
     {
         let (name, hidden) = (node.name(), hidden.display());
         let message =
             format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
-        host.objection = Some(CatalogError::usage(message));
+        host.objection = Some(Error::usage(message));
     }
     host.objection = host
         .objection
@@ -410,7 +411,7 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
 }
 
 /// Refuses a new mount point that this node's symbolic links put at, above or below that of another volume.
-fn link_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
+fn link_objection(node: &Node, needs: &Needs) -> Option<Error> {
     // An existing volume must still be able to replace a lost copy.
     let directory = needs.directory.as_ref().filter(|_| needs.port.is_none())?;
     let (state, wanted) = (node.try_manager()?.consensus().latest(), resolve_links(Path::new(directory)));
@@ -421,7 +422,7 @@ fn link_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
         other.starts_with(&wanted) || wanted.starts_with(&other)
     })?;
     let own = node.name();
-    Some(CatalogError::usage(format!(
+    Some(Error::usage(format!(
         "cannot mount a volume on {directory}: through a symbolic link on {own}, it overlaps {other}, where {owner} is mounted; choose another directory"
     )))
 }
@@ -433,17 +434,15 @@ fn resolve_links(path: &Path) -> PathBuf {
 }
 
 /// Why this node could not have a unix socket for a volume.
-fn socket_objection(node: &Node, name: &str) -> Option<CatalogError> {
+fn socket_objection(node: &Node, name: &str) -> Option<Error> {
     let (own, path) = (node.name(), node.nbd_socket(name));
     std::os::unix::net::SocketAddr::from_pathname(&path).err()?;
     let path = path.display();
-    Some(CatalogError::usage(format!(
-        "{path} on {own} is too long for a socket; choose a shorter name or run directory"
-    )))
+    Some(Error::usage(format!("{path} on {own} is too long for a socket; choose a shorter name or run directory")))
 }
 
 /// Why this node could not listen for the peers of an existing volume.
-fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
+fn port_objection(node: &Node, needs: &Needs) -> Option<Error> {
     let (state, own, name) = (node.try_manager()?.consensus().latest(), node.name(), &needs.name);
     let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
     let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
@@ -452,7 +451,7 @@ fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
         // The volume uses the member's other addresses until this one is there.
         return None;
     }
-    let error = CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
+    let error = Error::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
     Some(error.next("help volume add-copy    (--address chooses another address or port of that node)"))
 }
 
@@ -477,10 +476,10 @@ fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
 }
 
 /// Checks that this node could create a block device, and a file system of the type `fs` on it.
-pub(crate) async fn check_can_format(node: &Node, fs: String) -> Result<(), CatalogError> {
+pub(crate) async fn check_can_format(node: &Node, fs: String) -> Result<(), Error> {
     let uses_fuse = devices::would_use_fuse(node, FrontEnd::Auto).await;
     let needs = Needs { fs: Some(fs), ..Needs::default() };
-    check_needs(node.name(), &needs, uses_fuse).map_err(|lack| CatalogError::new(lack.to_string()))
+    check_needs(node.name(), &needs, uses_fuse).map_err(|lack| Error::new(lack.to_string()))
 }
 
 /// Checks that this node could format and mount the volume, and hold its address.
@@ -528,7 +527,7 @@ pub(crate) async fn replacement_offers(
     state: &ClusterState,
     name: &str,
     old: &str,
-) -> Result<NodeOffers, CatalogError> {
+) -> Result<NodeOffers, Error> {
     catalog::check_site_is_known(state, name, old)?;
     let volume = state.catalog().volume(name)?;
     let pool_on = |node: &str| volume.host(node).is_none().then(|| catalog::copy_pool(volume, Some(old)).to_owned());
@@ -542,7 +541,7 @@ pub(crate) async fn check_memory_for_conversion(
     manager: &Manager,
     state: &ClusterState,
     name: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let volume = state.catalog().volume(name)?;
     for node in volume.copies.keys().filter(|node| !volume.is_multi_copy && catalog::is_online(state, node)) {
         let offer = offer(manager, node, Some(Needs::of_size(name, volume.size, true)), None).await;

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::catalog::promises::{Consent, ReviewOptions};
-use shimai_cluster::catalog::{self, Balance, CatalogError, Edit, Goal, HostMove, NewCopy, NodeOffers, RequestRecord};
+use shimai_cluster::catalog::{self, Balance, Edit, Goal, HostMove, NewCopy, NodeOffers, RequestRecord};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::clock;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::time::Instant;
 
@@ -61,10 +62,10 @@ impl Rearranger {
 }
 
 /// Whether an error usually ends without an operator.
-fn can_pass(error: &CatalogError) -> bool {
+fn can_pass(error: &Error) -> bool {
     error.is_transient
         || matches!(
-            error.kind(),
+            error.kind,
             ErrorKind::Busy | ErrorKind::Unavailable | ErrorKind::NoQuorum | ErrorKind::OutcomeUnknown
         )
 }
@@ -75,7 +76,7 @@ async fn continue_request(
     state: &ClusterState,
     record: &RequestRecord,
     has_waited: bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let result = match catalog::next_rearrangement(state, record) {
         Some(HostMove::Blocked(obstacle)) => return Err(obstacle),
         Some(HostMove::Running(_)) | None => return Ok(()),
@@ -84,22 +85,13 @@ async fn continue_request(
     };
     match result {
         // A copy that has just started, or a failover, can look like a lasting obstacle.
-        Err(error) if can_pass(&error) || !has_waited && error.kind() == ErrorKind::Refused => Err(transient(error)),
+        Err(error) if can_pass(&error) || !has_waited && error.kind == ErrorKind::Refused => Err(error.transient()),
         Err(error) => end(manager, record.id, Err(error)).await,
         Ok(()) => Ok(()),
     }
 }
 
-fn transient(mut error: CatalogError) -> CatalogError {
-    error.is_transient = true;
-    error
-}
-
-async fn move_one_copy(
-    manager: &Arc<Manager>,
-    state: &ClusterState,
-    record: &RequestRecord,
-) -> Result<(), CatalogError> {
+async fn move_one_copy(manager: &Arc<Manager>, state: &ClusterState, record: &RequestRecord) -> Result<(), Error> {
     let name = record.volume.as_deref().unwrap_or_default();
     let pool = record.object.as_deref().unwrap_or_default();
     let offers = offers_for_pool(manager, state, name, pool).await;
@@ -114,13 +106,13 @@ async fn balance_once(
     state: &ClusterState,
     record: &RequestRecord,
     has_waited: bool,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let found = match find_move(manager, state, &Balance::of(state), &BTreeSet::new()).await {
         Ok(found) => found,
         Err(objections) => {
             let has_moved = record.object.is_some();
             return match objections.iter().find(|it| !has_waited && (can_pass(it) || !has_moved)) {
-                Some(objection) => Err(transient(objection.clone())),
+                Some(objection) => Err(objection.clone().transient()),
                 None => end(manager, record.id, refusal(&objections).filter(|_| !has_moved).map_or(Ok(()), Err)).await,
             };
         }
@@ -139,8 +131,8 @@ async fn balance_once(
 async fn begin_step(
     manager: &Manager,
     record: &RequestRecord,
-    plan: impl Fn(&mut Edit<'_>) -> Result<Option<u64>, CatalogError> + Send + Sync,
-) -> Result<(), CatalogError> {
+    plan: impl Fn(&mut Edit<'_>) -> Result<Option<u64>, Error> + Send + Sync,
+) -> Result<(), Error> {
     let step = |edit: &mut Edit<'_>| {
         let current = edit.state.catalog().request(record.id).filter(|it| it.ended.is_none());
         if !matches!(current.and_then(|it| catalog::next_rearrangement(edit.state, it)), Some(HostMove::Due)) {
@@ -153,7 +145,7 @@ async fn begin_step(
     manager.commit(&ReviewOptions::default(), step).await.map(drop)
 }
 
-async fn end(manager: &Manager, id: u64, result: Result<(), CatalogError>) -> Result<(), CatalogError> {
+async fn end(manager: &Manager, id: u64, result: Result<(), Error>) -> Result<(), Error> {
     let record = |edit: &mut Edit<'_>| {
         catalog::end_request(edit, id, result.clone());
         Ok(())
@@ -189,7 +181,7 @@ pub(crate) struct BalancingMove {
 }
 
 impl BalancingMove {
-    pub(crate) fn plan(&self, edit: &mut Edit<'_>, balance: &mut Balance) -> Result<NewCopy, CatalogError> {
+    pub(crate) fn plan(&self, edit: &mut Edit<'_>, balance: &mut Balance) -> Result<NewCopy, Error> {
         let new = balance.plan_move(edit, (&self.volume, &self.old), &self.offers)?;
         definition::check_new_host(edit, &self.volume, &new).map(|()| new)
     }
@@ -201,7 +193,7 @@ pub(crate) async fn find_move(
     state: &ClusterState,
     balance: &Balance,
     skipped: &BTreeSet<String>,
-) -> Result<BalancingMove, Vec<CatalogError>> {
+) -> Result<BalancingMove, Vec<Error>> {
     let mut objections = Vec::new();
     for (name, old) in balance.surplus_copies(state).into_iter().filter(|(name, _)| !skipped.contains(*name)) {
         let tried = offers_for_move(manager, state, name, old).await.and_then(|offers| {
@@ -222,13 +214,13 @@ pub(crate) async fn find_move(
 const OBJECTIONS_MAX: usize = 5;
 
 /// The different messages among the objections of [`find_move`], each in one line.
-pub(crate) fn reasons(objections: &[CatalogError]) -> impl Iterator<Item = String> + use<> {
+pub(crate) fn reasons(objections: &[Error]) -> impl Iterator<Item = String> + use<> {
     BTreeSet::from_iter(objections.iter().map(|it| it.message.replace('\n', "; "))).into_iter().take(OBJECTIONS_MAX)
 }
 
 /// The error of a request that moves no copy because of these objections. Without any, the copies are even.
-pub(crate) fn refusal(objections: &[CatalogError]) -> Option<CatalogError> {
-    let next = objections.first()?.next.clone().unwrap_or_else(|| "volume list".into());
+pub(crate) fn refusal(objections: &[Error]) -> Option<Error> {
+    let next = objections.first()?.advice.clone().unwrap_or_else(|| "volume list".into());
     let lines = std::iter::once("no copy can move to a node with fewer".to_owned()).chain(reasons(objections));
-    Some(CatalogError::new(Vec::from_iter(lines).join("\n")).next(next))
+    Some(Error::new(Vec::from_iter(lines).join("\n")).next(next))
 }

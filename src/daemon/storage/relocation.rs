@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::ReviewOptions;
-use shimai_cluster::catalog::{self, CatalogError, Edit, HostMove, MemberState, NodeOffers, OperationKind};
+use shimai_cluster::catalog::{self, Edit, HostMove, MemberState, NodeOffers, OperationKind};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::clock;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::time::{Instant, sleep};
 
@@ -113,7 +114,7 @@ struct Attempt {
     circumstances: Circumstances,
     /// The number of earlier attempts under those circumstances.
     repeats: u32,
-    refusal: Option<CatalogError>,
+    refusal: Option<Error>,
 }
 
 /// After a change of these, an earlier failure says nothing about the next attempt.
@@ -137,7 +138,7 @@ impl Circumstances {
 
 impl Attempt {
     /// Fails with the result of this attempt until the next one is due. A planned move that is due again was undone.
-    fn check_pause(&self, state: &ClusterState, name: &str) -> Result<(), CatalogError> {
+    fn check_pause(&self, state: &ClusterState, name: &str) -> Result<(), Error> {
         let first = if self.refusal.is_some() { REFUSAL_DELAY } else { UNDO_DELAY };
         if self.at.elapsed() >= first * (1 << self.repeats.min(DOUBLINGS_MAX)) {
             return Ok(());
@@ -191,7 +192,7 @@ impl Relocator {
         manager: &Arc<Manager>,
         node: &str,
         is_wanted: Condition<'_>,
-    ) -> Result<(), CatalogError> {
+    ) -> Result<(), Error> {
         let state = manager.consensus().latest();
         let moves = Vec::from_iter(catalog::host_moves(&state, node));
         let is_gone = catalog::member_state(&state, node) == Some(MemberState::Gone);
@@ -223,7 +224,7 @@ impl Relocator {
             self.blocked_since.entry(node.into()).or_insert_with(Instant::now).elapsed() >= TRANSIENT_TIMEOUT;
         obstacles
             .into_iter()
-            .find(|it| has_lasted || !(it.is_transient || it.kind() == ErrorKind::Busy))
+            .find(|it| has_lasted || !(it.is_transient || it.kind == ErrorKind::Busy))
             .map_or(Ok(()), Err)
     }
 
@@ -233,7 +234,7 @@ impl Relocator {
         name: &str,
         node: &str,
         is_wanted: Condition<'_>,
-    ) -> Result<(), CatalogError> {
+    ) -> Result<(), Error> {
         let is_due = |state: &ClusterState| {
             is_wanted(state) && matches!(catalog::host_move(state, name, node), Some(HostMove::Due))
         };
@@ -261,13 +262,13 @@ impl Relocator {
     }
 }
 
-fn blocked_rebuild(name: &str, node: &str, obstacle: &CatalogError) -> Finding {
+fn blocked_rebuild(name: &str, node: &str, obstacle: &Error) -> Finding {
     let why = obstacle.message.replace('\n', "; ");
     Code::EvacuationBlocked.finding(
         name,
         format!("the rebuild of the copy on {node} is blocked: {why}"),
         "the rebuild continues by itself when the cause is gone",
-        format!("shimai {}", obstacle.next.as_deref().unwrap_or("node list")),
+        format!("shimai {}", obstacle.advice.as_deref().unwrap_or("node list")),
     )
 }
 
@@ -277,7 +278,7 @@ async fn commit_move(
     state: &ClusterState,
     (name, node): (&str, &str),
     is_due: Condition<'_>,
-) -> Result<bool, CatalogError> {
+) -> Result<bool, Error> {
     let offers = offers_for_move(manager, state, name, node).await?;
     if catalog::member_state(state, node) != Some(MemberState::Gone)
         && let Some((_, request)) = catalog::running_evacuations(state).find(|(evacuated, _)| *evacuated == node)
@@ -294,7 +295,7 @@ async fn commit_move(
 }
 
 /// Keeps a commit from waiting until a transient error has passed. Waiting for one volume would delay all others.
-pub(super) fn without_wait(mut error: CatalogError) -> CatalogError {
+pub(super) fn without_wait(mut error: Error) -> Error {
     if std::mem::take(&mut error.is_transient) { error.with_kind(ErrorKind::Busy) } else { error }
 }
 
@@ -304,7 +305,7 @@ pub(crate) async fn offers_for_move(
     state: &ClusterState,
     name: &str,
     old: &str,
-) -> Result<NodeOffers, CatalogError> {
+) -> Result<NodeOffers, Error> {
     if !catalog::needs_replacement(state, name, old) {
         return Ok(NodeOffers::new());
     }
@@ -315,7 +316,7 @@ pub(crate) async fn offers_for_move(
 }
 
 /// Plans the move of a host, and checks that the volume's definition loads afterwards.
-pub(crate) fn plan_move(edit: &mut Edit<'_>, name: &str, old: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+pub(crate) fn plan_move(edit: &mut Edit<'_>, name: &str, old: &str, offers: &NodeOffers) -> Result<(), Error> {
     catalog::plan_host_move(edit, name, old, offers)?.map_or(Ok(()), |new| definition::check_new_host(edit, name, &new))
 }
 

@@ -11,11 +11,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_api::view::{UserKind, UserView};
 use shimai_api::{ErrorKind, Warning, build};
-use shimai_cluster::catalog::{self, CatalogError, MountState, VolumeClient};
+use shimai_cluster::catalog::{self, MountState, VolumeClient};
 use shimai_engine::ClientIdentity;
 use shimai_io::task::{boxed, spawn};
 use shimai_manager::agents::volume_users;
 use shimai_manager::{Device, Manager};
+use shimai_model::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -77,7 +78,7 @@ pub(crate) struct LocalUsers {
 }
 
 /// Finds the users on this node.
-pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, CatalogError> {
+pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Error> {
     let connected = clients::registry(node, name).map(|registry| registry.connected()).unwrap_or_default();
     let mut users = LocalUsers { has_client: !connected.is_empty(), ..LocalUsers::default() };
     users.clients = connected.iter().map(|it| (describe(node, it), clients::record_of(node, it))).collect();
@@ -97,15 +98,15 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Ca
             mount.is_some() || catalog::active_services(&state, name).iter().any(|(on, _)| on == node.name());
     }
     let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
-    let found = volume_users(&run_dir, name).await.map_err(|error| CatalogError::new(error.to_string()))?;
+    let found = volume_users(&run_dir, name).await.map_err(|error| Error::new(error.to_string()))?;
     users.processes = found.iter().map(ToString::to_string).collect();
     for user in &found {
-        if user.belongs_to_login().map_err(|error| CatalogError::new(error.to_string()))? {
+        if user.belongs_to_login().map_err(|error| Error::new(error.to_string()))? {
             users.login_processes.push(user.to_string());
         }
     }
     users.has_device = node.find(name).is_some()
-        && !Device::volumes(&run_dir, name).map_err(|error| CatalogError::new(error.to_string()))?.is_empty();
+        && !Device::volumes(&run_dir, name).map_err(|error| Error::new(error.to_string()))?.is_empty();
     // Another program can open the export names that are meant for block devices.
     users.has_client |= serves_device(node, name) && !is_device_expected && !users.has_device;
     Ok(users)
@@ -164,14 +165,14 @@ pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
 }
 
 /// Asks all online hosts at once, and waits until this member has applied their client records.
-async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<LocalUsers, CatalogError>)> {
+async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<LocalUsers, Error>)> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
     let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
     for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
         let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
         calls.spawn(boxed(async move {
             let reply = member_calls::ask(&manager, &host, &UsersCall(name), CALL_TIMEOUT).await;
-            (host, reply.map_err(|error| CatalogError::new(error.to_string())))
+            (host, reply.map_err(|error| Error::new(error.to_string())))
         }));
     }
     let replies = calls.join_all().await;
@@ -187,7 +188,7 @@ pub(crate) async fn check(
     name: &str,
     action: Action,
     is_forced: bool,
-) -> Result<Vec<Warning>, CatalogError> {
+) -> Result<Vec<Warning>, Error> {
     if let Some(manager) = node.try_manager().filter(|_| action != Action::Unmount) {
         catalog::check_not_attached(&manager.consensus().latest(), name, |_| true)?;
     }
@@ -226,7 +227,7 @@ pub(crate) async fn check_only_export_clients(
     node: &Arc<Node>,
     name: &str,
     volume: &catalog::Volume,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let deadline = Instant::now() + DISCONNECT_TIMEOUT;
     loop {
         let is_last = Instant::now() >= deadline;
@@ -242,7 +243,7 @@ pub(crate) async fn check_only_export_clients(
         }
         if is_last {
             let clauses = [clauses(name, &users).join("; "), "stop these users first, or add --read-only".to_owned()];
-            return Err(CatalogError::of(ErrorKind::InUse, clauses.join("; ")));
+            return Err(Error::of(ErrorKind::InUse, clauses.join("; ")));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -253,7 +254,7 @@ pub(crate) async fn check_no_network_clients(
     node: &Arc<Node>,
     state: &shimai_cluster::state::ClusterState,
     name: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     // The record of a client on the unix socket has its node's name in place of an address.
     let records = state.catalog().volume(name)?.clients.iter().filter(|it| !state.members.contains_key(&it.host));
     let on_network: Vec<String> = records.map(ToString::to_string).collect();
@@ -268,7 +269,7 @@ pub(crate) async fn check_no_network_clients(
     let remedy = format!(
         "an export would close the general NBD ports to them; stop these users first, or run `shimai volume set {name} allow-network-writes=yes`"
     );
-    Err(CatalogError::of(ErrorKind::InUse, [clauses(name, &users).join("; "), remedy].join("; ")))
+    Err(Error::of(ErrorKind::InUse, [clauses(name, &users).join("; "), remedy].join("; ")))
 }
 
 /// Whether a user is the client of an export. The catalog decides whether that goes with a new writer.
@@ -295,7 +296,7 @@ fn nodes_with_services(name: &str, users: &[UserView]) -> Vec<Option<String>> {
     users.iter().filter(is_service).map(|user| user.node.clone()).collect()
 }
 
-fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<Warning>, CatalogError> {
+fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<Warning>, Error> {
     let restarted = nodes_with_services(name, &users);
     users.retain(|user| match user.kind {
         UserKind::Resource => false,
@@ -313,10 +314,10 @@ fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) 
         true => (ErrorKind::Unavailable, "repeat the command, or add --force"),
         false => (ErrorKind::InUse, "stop these users first, or add --force"),
     };
-    Err(CatalogError::of(kind, [clauses.join("; ").as_str(), remedy].join("; ")))
+    Err(Error::of(kind, [clauses.join("; ").as_str(), remedy].join("; ")))
 }
 
-fn device_refusal(name: &str, users: &[UserView]) -> CatalogError {
+fn device_refusal(name: &str, users: &[UserView]) -> Error {
     let mut clauses = clauses(name, users);
     clauses.push(format!("{name} cannot be restored while it is in use as a block device, even with --force"));
     let services: Vec<&str> =
@@ -326,7 +327,7 @@ fn device_refusal(name: &str, users: &[UserView]) -> CatalogError {
         false => format!("resource disable {} --wait", services.join(" ")),
     };
     clauses.push(format!("run `shimai {command}` first"));
-    CatalogError::of(ErrorKind::InUse, clauses.join("; "))
+    Error::of(ErrorKind::InUse, clauses.join("; "))
 }
 
 /// One clause of a message for each user.
@@ -352,11 +353,7 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
 }
 
 /// Runs the check of `restore`, which then writes as an NBD client.
-pub(crate) async fn prepare_restore(
-    node: &Arc<Node>,
-    name: &str,
-    is_forced: bool,
-) -> Result<Vec<Warning>, CatalogError> {
+pub(crate) async fn prepare_restore(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<Vec<Warning>, Error> {
     let warnings = check(node, name, Action::Restore, is_forced).await?;
     let Some(manager) = node.try_manager() else { return Ok(warnings) };
     let state = manager.consensus().latest();
@@ -391,7 +388,7 @@ mod tests {
 
     #[test]
     fn node_that_cannot_be_asked_is_unavailable_and_no_user() {
-        let kind = |users| judge("data", users, Action::Restore, false).unwrap_err().kind();
+        let kind = |users| judge("data", users, Action::Restore, false).unwrap_err().kind;
         let unknown = user(UserKind::Unknown, "a", "timeout");
         assert_eq!(kind(vec![unknown.clone()]), ErrorKind::Unavailable);
         assert_eq!(kind(vec![unknown, user(UserKind::Local, "b", "sh")]), ErrorKind::InUse);

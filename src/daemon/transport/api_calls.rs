@@ -35,7 +35,7 @@ async fn call_with_timeout(
         _ => (ErrorKind::Unavailable, "nodes"),
     };
     out.set_waiting_for(subject);
-    let work = service::call(node, caller, call.request, out);
+    let work = async { service::call(node, caller, call.request, out).await.map_err(ApiError::from) };
     let Some(limit) = call.timeout_ms.map(Duration::from_millis) else { return work.await };
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
         let (seconds, waited_for) = (limit.as_secs_f64(), out.waited_for());

@@ -17,7 +17,8 @@ use crate::storage::forward;
 
 /// Runs a request and returns its final response.
 pub(crate) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
-    let mut response = within_timeout(request, out, Box::pin(perform(node, request, out))).await;
+    let work = async { perform(node, request, out).await.map_err(|error| with_unknown_name(node, request, error)) };
+    let mut response = within_timeout(request, out, Box::pin(work)).await;
     // Cluster commands are reviewed earlier, because `--json` prints their refusal too.
     if request.verb != Verb::Cluster
         && let Response::Refused { sentence, next, .. } | Response::Failed { sentence, next, .. } = &mut response
@@ -25,6 +26,16 @@ pub(crate) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Ar
         cluster_advice::review_refusal(node, sentence, next).await;
     }
     response
+}
+
+/// Reports a misspelt name in place of the missing `.res` file, which a cluster does not need.
+fn with_unknown_name(node: &Node, request: &Request, error: RequestError) -> RequestError {
+    match (&error, &request.resource) {
+        (RequestError::NoConfiguration { .. }, Some(name)) if request.options.config.is_none() => {
+            node.check_is_known(name).err().map_or(error, RequestError::Command)
+        }
+        _ => error,
+    }
 }
 
 /// Runs the work of a request until its timeout, and returns the final response.

@@ -17,6 +17,7 @@ use shimai_cluster::state::{Entry, LeaderId, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::watched::{WatchReceiver, Watched};
+use shimai_model::error_kind::ErrorKind;
 
 /// The timeout for a proposal, after which its outcome is reported as unknown.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,16 @@ pub enum ProposeError {
     /// The entry may be committed now, much later, or never.
     #[error("outcome unknown, the change may still be committed: {0}")]
     Unknown(String),
+}
+
+impl From<ProposeError> for shimai_model::Error {
+    fn from(error: ProposeError) -> Self {
+        let kind = match error {
+            ProposeError::NoLeader | ProposeError::NotLeader => ErrorKind::NoQuorum,
+            ProposeError::Unknown(_) => ErrorKind::OutcomeUnknown,
+        };
+        Self::of(kind, error.to_string()).next("quorum status")
+    }
 }
 
 /// The reason why this member cannot confirm its leadership.

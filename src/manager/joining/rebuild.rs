@@ -7,17 +7,16 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use thiserror::Error;
-
 use crate::consensus::NewAddresses;
 use crate::identity::{Authority, Identity, IdentityError, NodeKey, fingerprint_of_pem};
 use crate::store::{StoppedStore, StoreError};
-use shimai_cluster::catalog::{CatalogError, Survivor};
+use shimai_cluster::catalog::Survivor;
 use shimai_cluster::state::{Charter, ClusterState, Member};
 use shimai_io::random::random_u64;
+use shimai_model::Error;
 
 /// The reason why a cluster was not rebuilt.
-#[derive(Debug, Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
     /// The log does not have this member.
     #[error("this node has left the cluster, or has not received its log; use another member, or import the volumes")]
@@ -30,7 +29,7 @@ pub enum RebuildError {
     Identity(#[from] IdentityError),
     /// The cluster state refuses the change.
     #[error(transparent)]
-    Refused(#[from] CatalogError),
+    Refused(#[from] Error),
 }
 
 /// A member's directory while its manager is stopped. No manager can start until this is dropped.

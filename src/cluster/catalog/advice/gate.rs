@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{Advice, AdvisedAction, PROGRAM, Place, sentences, with_notes};
 use crate::catalog::promises::{self, Consent, LocalChange, ReplicaVerb, ReviewOptions};
-use crate::catalog::{CatalogError, Edit, plan_configuration, users};
+use crate::catalog::{Edit, plan_configuration, users};
 use crate::commands::{
     self, AdminOperation, ClusterCommand, CommandError, MembershipCommand, ParsedCommand, service_control,
 };
@@ -14,6 +14,7 @@ use crate::configuration::tree;
 use crate::scheduler::effective;
 use crate::state::{ClusterState, Entry, LeaderId};
 use crate::status::Timestamp;
+use shimai_model::Error;
 
 /// The number of different lines that one gate reviews. Each can cost a few runs of the scheduler.
 const REVIEWS_MAX: usize = 8;
@@ -127,7 +128,7 @@ impl<'a> AdviceGate<'a> {
     fn follow(&self, advice: &Advice<'_>, followed: usize) -> Option<String> {
         let refusal = self.review(advice).err()?;
         let in_message = || sentences::commands(&refusal.message).next().map(|(_, command)| command.to_owned());
-        let next = refusal.next.as_ref().map(|next| format!("{PROGRAM}{next}")).or_else(in_message);
+        let next = refusal.advice.as_ref().map(|next| format!("{PROGRAM}{next}")).or_else(in_message);
         let next = next.unwrap_or_else(|| self.explanation(advice));
         let line = match Advice::parse(&next) {
             // The operator has not seen the message that explains why something should be discarded.
@@ -162,13 +163,13 @@ impl<'a> AdviceGate<'a> {
     }
 
     /// Reviews each command on the state that the commands before it would leave.
-    fn review(&self, advice: &Advice<'_>) -> Result<(), CatalogError> {
+    fn review(&self, advice: &Advice<'_>) -> Result<(), Error> {
         let mut changed: Option<ClusterState> = None;
         let mut pending: Option<Entry> = None;
         for action in advice.actions.iter().filter(|action| self.needs_review(advice, action)) {
             if let Some(entry) = pending.take() {
                 let applied = changed.get_or_insert_with(|| self.state.clone()).apply(LeaderId::default(), &entry);
-                applied.map_err(|refusal| CatalogError::new(refusal.to_string()))?;
+                applied.map_err(|refusal| Error::new(refusal.to_string()))?;
             }
             let state = changed.as_ref().unwrap_or(self.state);
             match action {
@@ -198,7 +199,7 @@ impl<'a> AdviceGate<'a> {
         verb: ReplicaVerb,
         resource: &str,
         consent: Consent,
-    ) -> Result<(), CatalogError> {
+    ) -> Result<(), Error> {
         let change = LocalChange::Verb { resource: resource.into(), verb };
         let review_on = |node: &str| promises::review_local(state, node, &change, consent, self.now).map(drop);
         match place {
@@ -212,16 +213,14 @@ impl<'a> AdviceGate<'a> {
     }
 
     /// Reviews a command of the cluster language, and returns its entry if it has one.
-    fn review_command(&self, state: &ClusterState, words: &[&str]) -> Result<Option<Entry>, CatalogError> {
+    fn review_command(&self, state: &ClusterState, words: &[&str]) -> Result<Option<Entry>, Error> {
         let command = ClusterCommand::parse(words);
         let options = ReviewOptions::of_command(&command);
         let mut edit = Edit::new(state, self.now, self.now.0);
         plan_command(&mut edit, command.words(), options.consent)?;
         let Some(entry) = edit.into_reviewed_entry(0, self.node) else { return Ok(None) };
         match promises::review(state, &entry, &options, self.now)?.unreached_goal {
-            Some(warning) if command.flags.wait.is_some() => {
-                Err(CatalogError::new(warning.trim_start_matches("WARNING: ")))
-            }
+            Some(warning) if command.flags.wait.is_some() => Err(Error::new(warning.trim_start_matches("WARNING: "))),
             _ => Ok(Some(entry)),
         }
     }
@@ -255,10 +254,10 @@ impl<'a> AdviceGate<'a> {
 }
 
 /// Plans a command of the cluster language as the admin API does. One that does not change the log leaves the edit unchanged.
-fn plan_command(edit: &mut Edit<'_>, arguments: &[String], consent: Consent) -> Result<(), CatalogError> {
+fn plan_command(edit: &mut Edit<'_>, arguments: &[String], consent: Consent) -> Result<(), Error> {
     let state = edit.state;
     let written = effective::written(state);
-    let refused = |refusal: &dyn ToString| CatalogError::new(refusal.to_string());
+    let refused = |refusal: &dyn ToString| Error::new(refusal.to_string());
     let mut change = match commands::read(&written, arguments) {
         Ok(ParsedCommand::Edit(change)) => *change,
         Ok(ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted })) => {

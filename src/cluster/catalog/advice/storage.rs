@@ -3,9 +3,10 @@
 use std::fmt;
 
 use crate::catalog::{
-    self, CatalogError, Edit, HostMove, MemberState, NewCopy, NodeOffer, NodeOffers, PoolUsage, forwarded_attachments,
+    self, Edit, HostMove, MemberState, NewCopy, NodeOffer, NodeOffers, PoolUsage, forwarded_attachments,
 };
 use crate::state::ClusterState;
+use shimai_model::Error;
 
 /// A storage command with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +123,7 @@ impl<'a> StorageAction<'a> {
     }
 
     /// Plans the action as its handler does on the node `own`, without asking any other.
-    pub(super) fn plan(&self, edit: &mut Edit<'_>, own: &str) -> Result<(), CatalogError> {
+    pub(super) fn plan(&self, edit: &mut Edit<'_>, own: &str) -> Result<(), Error> {
         let state = edit.state;
         let offers = &offers_with_room(state);
         match *self {
@@ -167,7 +168,7 @@ impl<'a> StorageAction<'a> {
 }
 
 /// The command only waits for an evacuation that is running.
-fn plan_evacuation(edit: &mut Edit<'_>, node: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+fn plan_evacuation(edit: &mut Edit<'_>, node: &str, offers: &NodeOffers) -> Result<(), Error> {
     let state = edit.state;
     if catalog::running_evacuations(state).any(|(evacuated, _)| evacuated == node) {
         return Ok(());

@@ -12,10 +12,11 @@ use super::needs::Need;
 use super::planned_state::{LocalEffect, PlannedState};
 use super::{Consent, Verdict, conflicts, manual_actions};
 use crate::catalog::advice::StorageAction;
-use crate::catalog::{CatalogError, holder, is_in_sync};
+use crate::catalog::{holder, is_in_sync};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::status::Timestamp;
+use shimai_model::Error;
 
 /// What a command would do on the node that runs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,13 +93,7 @@ impl ReplicaVerb {
     ///
     /// # Errors
     /// The error names the cluster's command for the same purpose.
-    pub fn check_not_reserved(
-        self,
-        node: &str,
-        name: &str,
-        has_grants: bool,
-        consent: Consent,
-    ) -> Result<(), CatalogError> {
+    pub fn check_not_reserved(self, node: &str, name: &str, has_grants: bool, consent: Consent) -> Result<(), Error> {
         let (what, next) = match self {
             Self::Up => ("brings it up", format!("why {name}")),
             Self::Down => ("brings it down", format!("node standby {node}")),
@@ -108,7 +103,7 @@ impl ReplicaVerb {
             }
             _ => return Ok(()),
         };
-        Err(CatalogError::new(format!("{name} is managed by the cluster, which {what}")).next(next))
+        Err(Error::new(format!("{name} is managed by the cluster, which {what}")).next(next))
     }
 }
 
@@ -122,7 +117,7 @@ pub fn review_local(
     change: &LocalChange,
     consent: Consent,
     now: Timestamp,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     let before = PlannedState::new(state, now);
     match change {
         LocalChange::Verb { resource, verb } => review_verb(&before, node, resource, *verb, consent),
@@ -136,7 +131,7 @@ pub fn review_local(
                 let message = format!(
                     "{resource} awaits its format, so its creator would format over the writes to this device; `shimai volume attach` gives a device and keeps the data"
                 );
-                return Err(CatalogError::new(message).next(StorageAction::Attach { volume: resource }));
+                return Err(Error::new(message).next(StorageAction::Attach { volume: resource }));
             }
             let after = before.with(resource, LocalEffect::Device);
             decide(&before, &after, introduced(&before, &after, resource), consent)
@@ -151,7 +146,7 @@ fn review_verb(
     name: &str,
     verb: ReplicaVerb,
     consent: Consent,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     let state = before.state;
     let has_grants = before.volume_service(name).is_some();
     if has_grants || effective::unprotected_volumes(before.stored()).values().any(|it| it == name) {
@@ -187,7 +182,7 @@ fn review_verb(
     let discards_last_copy = found.iter().any(|it| matches!(it, Breach::DataLost { cause: DataLoss::Lost, .. }))
         && is_in_sync(state, name, node);
     if discards_last_copy && consent == Consent::Plain {
-        return Err(CatalogError::new(format!(
+        return Err(Error::new(format!(
             "cannot invalidate {name}: {node} has the only copy that is in sync; to keep the other copy's older data instead, run \
              `shimai primary --force {name}` on its node"
         )));
@@ -223,7 +218,7 @@ pub(super) fn decide(
     after: &PlannedState<'_>,
     mut breaches: Vec<Breach>,
     consent: Consent,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     breaches.retain(|breach| breach.policy(after) != Policy::Allow);
     breaches.sort();
     if let Some(breach) = breaches.first().filter(|_| consent == Consent::Plain) {

@@ -9,14 +9,15 @@ use super::local::{decide, introduced};
 use super::planned_state::{LocalEffect, PlannedState};
 use super::results::record_success;
 use super::{Consent, Verdict};
+use crate::catalog::holder;
 use crate::catalog::users::may_run;
-use crate::catalog::{CatalogError, holder};
 use crate::commands::safety::storage_users::{LinkKind, is_address, links};
 use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::volume_users;
 use crate::state::ClusterState;
 use crate::state::history::is_failure;
 use crate::status::{NodeStatus, code, last_action};
+use shimai_model::Error;
 
 pub(super) fn review(
     before: &PlannedState<'_>,
@@ -24,7 +25,7 @@ pub(super) fn review(
     service: &str,
     action: &str,
     consent: Consent,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     match action {
         "start" | "promote" => review_activation(before, node, service, action, consent),
         "stop" | "demote" => review_deactivation(before, node, service, action, consent),
@@ -38,7 +39,7 @@ fn review_activation(
     service: &str,
     action: &str,
     consent: Consent,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     let started = with_result(before.state, node, service, action);
     let after = PlannedState::new(&started, before.now);
     let mut found = Vec::from_iter(surplus_instance(before, node, service, action));
@@ -64,7 +65,7 @@ fn review_deactivation(
     service: &str,
     action: &str,
     consent: Consent,
-) -> Result<Verdict, CatalogError> {
+) -> Result<Verdict, Error> {
     let Some(status) = before.state.status.nodes.get(node) else { return Ok(Verdict::default()) };
     let is_stop = action == "stop";
     let providers = volume_users::providers(before.stored());

@@ -39,13 +39,13 @@ pub use self::local::{LocalChange, ReplicaVerb, review_local};
 use self::needs::Need;
 pub use self::needs::{LostData, lost_with};
 use self::planned_state::PlannedState;
-use super::CatalogError;
 use crate::commands::{self, ClusterCommand, WaitGoal};
 use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::{ClusterState, Entry, LeaderId};
 use crate::status::Timestamp;
+use shimai_model::Error;
 
-/// How long a dry run waits for a [transient](CatalogError::is_transient) obstacle.
+/// How long a dry run waits for a [transient](Error::is_transient) obstacle.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first line of a refusal whose other lines name the users that a change would end or cut off.
@@ -83,7 +83,7 @@ impl ReviewOptions {
         Self { consent, ..Self::default() }
     }
 
-    /// Whether this is a dry run that has waited long enough for a [transient](CatalogError::is_transient) obstacle.
+    /// Whether this is a dry run that has waited long enough for a [transient](Error::is_transient) obstacle.
     #[must_use]
     pub fn gives_up_after(&self, waited: Duration) -> bool {
         self.is_dry_run && waited >= DRY_RUN_TIMEOUT
@@ -146,14 +146,9 @@ impl Verdict {
 ///
 /// # Errors
 /// The change introduces a breach to which the operator has not agreed. The error names the command that removes its cause.
-pub fn review(
-    state: &ClusterState,
-    entry: &Entry,
-    options: &ReviewOptions,
-    now: Timestamp,
-) -> Result<Verdict, CatalogError> {
+pub fn review(state: &ClusterState, entry: &Entry, options: &ReviewOptions, now: Timestamp) -> Result<Verdict, Error> {
     let mut changed = state.clone();
-    changed.apply(LeaderId::default(), entry).map_err(|refusal| CatalogError::new(refusal.to_string()))?;
+    changed.apply(LeaderId::default(), entry).map_err(|refusal| Error::new(refusal.to_string()))?;
     compare(&PlannedState::new(state, now), &PlannedState::new(&changed, now), options)
 }
 
@@ -165,11 +160,7 @@ pub fn review_unchanged(state: &ClusterState, options: &ReviewOptions, now: Time
     verdict
 }
 
-fn compare(
-    before: &PlannedState<'_>,
-    after: &PlannedState<'_>,
-    options: &ReviewOptions,
-) -> Result<Verdict, CatalogError> {
+fn compare(before: &PlannedState<'_>, after: &PlannedState<'_>, options: &ReviewOptions) -> Result<Verdict, Error> {
     let mut verdict = Verdict::default();
     let mut introduced = Vec::new();
     let has_new_configuration = after.state.revision() != before.state.revision();

@@ -10,18 +10,19 @@ use crate::catalog::forwarded_attachments::reader_refusal;
 use crate::catalog::holding::Holding;
 use crate::catalog::users::{is_running, may_run};
 use crate::catalog::writers::{Writer, WriterId, detach_command};
-use crate::catalog::{Attachment, CatalogError, address_service, mount_service, snapshots_only_on};
+use crate::catalog::{Attachment, address_service, mount_service, snapshots_only_on};
 use crate::configuration::tree;
 use crate::state::ClusterState;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::warning;
 
 impl Breach {
     /// The error for a change from `before` to `after` that introduces the breach.
-    pub(super) fn refusal(&self, before: &PlannedState<'_>, after: &PlannedState<'_>) -> CatalogError {
-        let in_use = |message: String| CatalogError::of(ErrorKind::InUse, message);
+    pub(super) fn refusal(&self, before: &PlannedState<'_>, after: &PlannedState<'_>) -> Error {
+        let in_use = |message: String| Error::of(ErrorKind::InUse, message);
         match self {
-            Self::UnsafeConfiguration(sentence) | Self::DifferingCopyPromoted(sentence) => CatalogError::new(sentence),
+            Self::UnsafeConfiguration(sentence) | Self::DifferingCopyPromoted(sentence) => Error::new(sentence),
             Self::ResourceMissing { volume: name } => in_use(format!(
                 "the change would remove the cluster resource of the volume {name}; to delete the volume, run `shimai volume delete {name}`"
             )),
@@ -31,16 +32,16 @@ impl Breach {
                     "the change would stop the volume {name}, whose cluster resource must stay a promotable clone; to stop the volume, run `shimai resource disable {id}`"
                 ))
             }
-            Self::SeveralPrimaries { volume, clone } => CatalogError::usage(several_primaries(volume, clone)),
+            Self::SeveralPrimaries { volume, clone } => Error::usage(several_primaries(volume, clone)),
             Self::ConstraintOnInstance { volume, clone, constraint } => {
-                CatalogError::usage(constraint_on_instance(volume, clone, constraint))
+                Error::usage(constraint_on_instance(volume, clone, constraint))
             }
-            Self::CopiesYield { volume, .. } => CatalogError::new(copies_yield(volume)),
+            Self::CopiesYield { volume, .. } => Error::new(copies_yield(volume)),
             Self::AddressOfMember { address: vip, member: owner } => {
-                CatalogError::usage(format!("the address {vip} belongs to {owner} already")).next("cluster status")
+                Error::usage(format!("the address {vip} belongs to {owner} already")).next("cluster status")
             }
             Self::AddressTwice { volume: owner, address: vip, .. } => {
-                CatalogError::usage(format!("the address {vip} belongs to {owner} already")).next(show(owner))
+                Error::usage(format!("the address {vip} belongs to {owner} already")).next(show(owner))
             }
             Self::TwoWriters { volume, writers: [one, other] } => {
                 let earlier = if has_writer(before, volume, other) { other } else { one };
@@ -52,7 +53,7 @@ impl Breach {
                     mount.is_some_and(|mount| mount.directory == *directory)
                 };
                 let [(_, directory), (owner, other)] = if has_mount(one) { [other, one] } else { [one, other] };
-                CatalogError::usage(format!(
+                Error::usage(format!(
                     "cannot mount a volume on {directory}: {owner} is mounted on {other}, and the outer mount would hide or unmount the inner one; choose another directory"
                 ))
             }
@@ -92,16 +93,16 @@ impl Breach {
                     in_use(format!("{service} runs on {node}, and needs {storage}"))
                         .next(format!("resource disable {service} --wait"))
                 } else {
-                    CatalogError::new(format!(
+                    Error::new(format!(
                         "{service} needs {storage}, which is not running on {node}, so it would write to that node's own disk"
                     ))
                     .next(format!("why {storage}"))
                 }
             }
-            Self::CannotFinish { service, reason } => CatalogError::new(reason).next(format!("why {service}")),
+            Self::CannotFinish { service, reason } => Error::new(reason).next(format!("why {service}")),
             Self::MoveUndone { service, is_role, node, preferred } => {
                 let role = if *is_role { " role=Promoted" } else { "" };
-                CatalogError::new(format!(
+                Error::new(format!(
                     "{service} would move to {node}, and then to {preferred}, which its constraints prefer; a constraint of its own keeps it on {node} until you clear it"
                 ))
                     .next(format!("constraint location add cli-prefer-{service} {service} {node} INFINITY{role}"))
@@ -167,7 +168,7 @@ impl Breach {
             }
             Self::TwoWriters { volume: name, writers: [one, other] } => {
                 let is_own = *other == WriterId::Service(mount_service(name));
-                let next = writer_refusal(state, name, if is_own { one } else { other }).next;
+                let next = writer_refusal(state, name, if is_own { one } else { other }).advice;
                 (format!("{name} has two writers: {one} and {other}"), next.unwrap_or_else(|| show(name)))
             }
             Self::MountPointsOverlap { mounts: [(name, directory), (owner, other)] } => (
@@ -198,7 +199,7 @@ impl Breach {
                     | DataLoss::ShutdownClosesFiles(node),
             } => {
                 let error = lost_file_error(state, name, node);
-                (error.message, error.next.unwrap_or_else(|| show(name)))
+                (error.message, error.advice.unwrap_or_else(|| show(name)))
             }
             Self::DataLost { volume: name, .. } => (
                 format!("no node that stays in the cluster has every acknowledged write of {name}"),
@@ -272,7 +273,7 @@ fn has_writer(planned: &PlannedState<'_>, name: &str, writer: &WriterId) -> bool
     }
 }
 
-fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> CatalogError {
+fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Error {
     let writer = match writer {
         WriterId::Service(id) if state.configuration().is_some_and(|it| tree::find(&it.services, id).is_none()) => {
             // The mount gets its cluster resource with its file system, so there is none to disable yet.
@@ -282,10 +283,10 @@ fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Catalo
         WriterId::Export(client) => Writer::Export(client),
         WriterId::Device => {
             let message = format!("{name} is in use as a block device; unmount and detach it first");
-            return CatalogError::of(ErrorKind::InUse, message).next(format!("detach-device {name}"));
+            return Error::of(ErrorKind::InUse, message).next(format!("detach-device {name}"));
         }
         // A load ends by itself, so no command is advised.
-        WriterId::Load(_) => return CatalogError::of(ErrorKind::InUse, format!("{name} is in use by `shimai bench`")),
+        WriterId::Load(_) => return Error::of(ErrorKind::InUse, format!("{name} is in use by `shimai bench`")),
         WriterId::Attachment => {
             Writer::Attachment(crate::catalog::attachment(state, name).expect("the conflict is one of this state"))
         }
@@ -293,7 +294,7 @@ fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Catalo
     writer.refusal(name)
 }
 
-fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) -> CatalogError {
+fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) -> Error {
     let unexport = StorageAction::Unexport { volume: name, client }.to_string();
     let (message, next) = match cause {
         AddressLoss::Stopped | AddressLoss::OwnerUnserved => (
@@ -313,10 +314,10 @@ fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) ->
             show(name),
         ),
     };
-    CatalogError::of(ErrorKind::InUse, message).next(next)
+    Error::of(ErrorKind::InUse, message).next(next)
 }
 
-fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cause: &Stall) -> CatalogError {
+fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cause: &Stall) -> Error {
     let node = &attachment.node;
     let volume = before.catalog().volumes.get(name).cloned().unwrap_or_default();
     let holding = Holding::of_volume(before, name, &volume);
@@ -326,8 +327,7 @@ fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cau
         Stall::NodeLeaves if is_reader => return reader_refusal(name, attachment),
         Stall::MovedTo(_) if attachment.forwarding.is_some() => {
             let message = format!("the Primary of {name} follows its attachment on {node}; move the volume itself");
-            return CatalogError::of(ErrorKind::InUse, message)
-                .next(StorageAction::Move { volume: name, node: "NODE" });
+            return Error::of(ErrorKind::InUse, message).next(StorageAction::Move { volume: name, node: "NODE" });
         }
         Stall::NodeLeaves | Stall::Demoted | Stall::MovedTo(_) => return Writer::Attachment(attachment).refusal(name),
         Stall::NoSource(_) => {
@@ -343,23 +343,23 @@ fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cau
             )
         }
     };
-    CatalogError::of(ErrorKind::InUse, message).next(detach_command(name, attachment))
+    Error::of(ErrorKind::InUse, message).next(detach_command(name, attachment))
 }
 
-fn data_refusal(before: &ClusterState, after: &ClusterState, name: &str) -> CatalogError {
+fn data_refusal(before: &ClusterState, after: &ClusterState, name: &str) -> Error {
     let Some((node, volume)) = leaving_node(before, after).zip(before.catalog().volumes.get(name)) else {
         let message = format!("after this change, no node would have every acknowledged write of {name}");
-        return CatalogError::new(message).next(show(name));
+        return Error::new(message).next(show(name));
     };
     if Holding::of_volume(before, name, volume).without(|it| it == node).current_nodes().is_empty() {
         let message =
             format!("{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force");
-        return CatalogError::new(message).next(format!("why {name}"));
+        return Error::new(message).next(format!("why {name}"));
     }
     let message = format!(
         "{node} has the last copy of {name}, because the other nodes with its data have left, were replaced or are gone; give the volume another copy, or add --force"
     );
-    CatalogError::new(message).next(show(name))
+    Error::new(message).next(show(name))
 }
 
 fn snapshot_refusal(
@@ -367,11 +367,11 @@ fn snapshot_refusal(
     after: &ClusterState,
     (name, snapshot): (&str, &str),
     cause: SnapshotLoss,
-) -> CatalogError {
+) -> Error {
     if let Some(node) = leaving_node(before, after).filter(|_| cause != SnapshotLoss::CopyRemoved) {
         let snapshots = snapshots_only_on(before, node).join(", ");
         let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
-        return CatalogError::new(message).next(StorageAction::Evacuate { node });
+        return Error::new(message).next(StorageAction::Evacuate { node });
     }
     let record = before.catalog().volumes.get(name).and_then(|volume| volume.snapshots.get(snapshot));
     let nodes = record.into_iter().flat_map(|it| it.parts.keys()).map(String::as_str);
@@ -380,5 +380,5 @@ fn snapshot_refusal(
     let message = format!(
         "the snapshot {name}@{snapshot} is only on {node}, and would be lost with that copy; clone or delete it first"
     );
-    CatalogError::new(message).next(StorageAction::DeleteSnapshot { volume: name, snapshot })
+    Error::new(message).next(StorageAction::DeleteSnapshot { volume: name, snapshot })
 }

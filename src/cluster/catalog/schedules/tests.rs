@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::catalog::{
-    CatalogError, GrantChange, Operation, ScheduleSettings, SnapshotPart, SnapshotRetention, SnapshotState, Volume,
-    VolumeCopy, change_schedule, new_schedule, remove_schedule,
+    GrantChange, Operation, ScheduleSettings, SnapshotPart, SnapshotRetention, SnapshotState, Volume, VolumeCopy,
+    change_schedule, new_schedule, remove_schedule,
 };
 use crate::grants::{GrantEntry, Grantee};
 use crate::state::{Entry, LeaderId, Member, MemberKind};
+use shimai_model::Error;
 
 const CREATED: u64 = 1000;
 
@@ -134,7 +135,7 @@ fn set(
     job: JobKind,
     name: &str,
     fill: impl FnOnce(&mut ScheduleSettings),
-) -> Result<Schedule, CatalogError> {
+) -> Result<Schedule, Error> {
     let (mut settings, mut result) = (ScheduleSettings::default(), None);
     fill(&mut settings);
     change(state, CREATED, |edit| {
@@ -156,7 +157,7 @@ fn changing_one_setting_keeps_the_others() {
     assert_eq!(changed(Some(5), None, None), (5, 7, "/a".into()));
     assert_eq!(changed(None, Some(9), None), (5, 9, "/a".into()));
     assert_eq!(changed(None, None, Some("s3://b")), (5, 9, "s3://b".into()));
-    assert!(set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(9)).unwrap_err().is_usage);
+    assert_eq!(set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(9)).unwrap_err().exit_code(), 1);
 }
 
 #[test]
@@ -278,7 +279,7 @@ fn invalid_schedule_is_refused_with_the_flag() {
     ];
     for (job, every, keep, directory, flag) in cases {
         let error = new_schedule(job, every, keep, directory.map(str::to_owned)).unwrap_err();
-        assert!(error.is_usage && error.message.contains(flag), "{error}");
+        assert!(error.exit_code() == 1 && error.message.contains(flag), "{error}");
     }
     assert_eq!(new_schedule(JobKind::Snapshot, 60, None, None).unwrap().keep, Some(24));
 }

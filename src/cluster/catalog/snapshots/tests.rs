@@ -137,7 +137,7 @@ fn request_waits_for_the_next_primary_only_with_a_migratable_attachment() {
     state.members.get_mut("alpha").unwrap().incarnation = None;
     for (volume, is_transient) in [("data", true), ("log", false)] {
         let error = change(&mut state, |edit| request_snapshot(edit, volume, "one", false)).unwrap_err();
-        assert_eq!((error.is_transient, error.kind()), (is_transient, ErrorKind::Refused), "{error}");
+        assert_eq!((error.is_transient, error.kind), (is_transient, ErrorKind::Refused), "{error}");
     }
 }
 

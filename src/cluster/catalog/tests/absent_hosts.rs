@@ -31,7 +31,7 @@ impl Cluster {
         assert!(self.volume("data").failure.is_none());
     }
 
-    fn try_rollback(&mut self) -> Result<(), CatalogError> {
+    fn try_rollback(&mut self) -> Result<(), Error> {
         self.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).map(drop)
     }
 

@@ -18,9 +18,9 @@ impl Cluster {
         line
     }
 
-    fn reviewed_refusal(&self, mut error: CatalogError) -> (String, Option<String>) {
-        self.gate().review_refusal(&mut error.message, &mut error.next);
-        (error.message, error.next)
+    fn reviewed_refusal(&self, mut error: Error) -> (String, Option<String>) {
+        self.gate().review_refusal(&mut error.message, &mut error.advice);
+        (error.message, error.advice)
     }
 }
 
@@ -102,7 +102,7 @@ fn refused_command_leaves_the_sentence_of_a_refusal() {
             "2 failed\nnext: shimai node unstandby a\nnext: shimai up x",
         ),
     ] {
-        assert_eq!(cluster.reviewed_refusal(CatalogError::new(before)), (after.to_owned(), None));
+        assert_eq!(cluster.reviewed_refusal(Error::new(before)), (after.to_owned(), None));
     }
 }
 
@@ -117,8 +117,8 @@ fn new_mount_point_address_and_group_order_are_advised_by_commands_that_work() {
         (of_address, "resource update data-ip address=192.0.2.2/24"),
         (of_group, "resource group add all data-mount db"),
     ] {
-        assert!(error.next.as_ref().unwrap_or(&error.message).contains(advice), "{error:?}");
-        assert_eq!(cluster.reviewed_refusal(error.clone()), (error.message, error.next));
+        assert!(error.advice.as_ref().unwrap_or(&error.message).contains(advice), "{error:?}");
+        assert_eq!(cluster.reviewed_refusal(error.clone()), (error.message, error.advice));
     }
 }
 

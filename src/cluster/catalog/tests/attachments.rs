@@ -40,7 +40,7 @@ impl Cluster {
         assert!(self.apply(&Entry::Report(report)));
     }
 
-    pub(super) fn attach(&mut self, node: &str, owner: Option<&str>) -> Result<u64, CatalogError> {
+    pub(super) fn attach(&mut self, node: &str, owner: Option<&str>) -> Result<u64, Error> {
         self.edit(|edit, offers| plan_attach(edit, "data", (node, owner), offers))
     }
 

@@ -14,7 +14,7 @@ pub(super) fn instead_of(old: &str, node: &str) -> NewCopy {
 }
 
 #[track_caller]
-pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, CatalogError>, expected: &str) {
+pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
     let error = result.unwrap_err();
     assert!(error.message.contains(expected), "{error}");
 }
@@ -29,7 +29,7 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn plan_add(&mut self, request: &NewCopy) -> Result<u64, CatalogError> {
+    pub(super) fn plan_add(&mut self, request: &NewCopy) -> Result<u64, Error> {
         self.edit(|edit, offers| plan_add_copy(edit, "data", request, offers))
     }
 
@@ -38,7 +38,7 @@ impl Cluster {
         self.finish();
     }
 
-    pub(super) fn remove(&mut self, node: &str) -> Result<(), CatalogError> {
+    pub(super) fn remove(&mut self, node: &str) -> Result<(), Error> {
         self.edit(|edit, _| plan_remove_copy(edit, "data", node))
     }
 

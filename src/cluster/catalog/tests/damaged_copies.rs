@@ -11,7 +11,7 @@ impl Cluster {
         assert!(self.apply(&Entry::Report(report)));
     }
 
-    fn replace(&mut self, node: &str) -> Result<u64, CatalogError> {
+    fn replace(&mut self, node: &str) -> Result<u64, Error> {
         self.edit(|edit, offers| plan_replace(edit, "data", node, DEFAULT_POOL, offers))
     }
 

@@ -12,7 +12,7 @@ fn without_options(client: &str) -> NewExport {
 }
 
 fn export(cluster: &mut Cluster, request: &NewExport) -> Result<bool, ErrorKind> {
-    cluster.edit(|edit, _| export_volume(edit, "data", request)).map_err(|error| error.kind())
+    cluster.edit(|edit, _| export_volume(edit, "data", request)).map_err(|error| error.kind)
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn virtual_ip_stays_while_an_export_uses_it() {
     let mut cluster = Cluster::with_volume(NewVolume { vip: Some("192.0.2.9/24".into()), ..NewVolume::default() });
     for (address, expected) in [("", Err(ErrorKind::InUse)), ("192.0.2.9", Err(ErrorKind::InUse)), ("proxy", Ok(()))] {
         export(&mut cluster, &NewExport { address: Some(address.into()), ..writer("one") }).unwrap();
-        assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).map_err(|error| error.kind()), expected);
+        assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).map_err(|error| error.kind), expected);
     }
 }
 
@@ -125,7 +125,7 @@ fn unexport(cluster: &mut Cluster) {
 #[test]
 fn client_is_known_until_it_is_forgotten() {
     let (mut cluster, known) = (exporting_cluster(), NewExport { fingerprint: None, ..writer("one") });
-    let forget = |cluster: &mut Cluster| cluster.edit(|edit, _| forget_client(edit, "one")).map_err(|it| it.kind());
+    let forget = |cluster: &mut Cluster| cluster.edit(|edit, _| forget_client(edit, "one")).map_err(|it| it.kind);
     unexport(&mut cluster);
     assert_eq!(export(&mut cluster, &known), Ok(true));
     assert_eq!(forget(&mut cluster), Err(ErrorKind::InUse));
@@ -246,8 +246,8 @@ fn virtual_ip_stays_while_the_export_of_another_volume_uses_it() {
     cluster.settle("log");
     let request = NewExport { address: Some("192.0.2.9".into()), ..writer("one") };
     cluster.edit(|edit, _| export_volume(edit, "log", &request)).unwrap();
-    assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap_err().kind(), ErrorKind::InUse);
-    assert_eq!(cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap_err().kind(), ErrorKind::InUse);
+    assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap_err().kind, ErrorKind::InUse);
+    assert_eq!(cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap_err().kind, ErrorKind::InUse);
 }
 
 #[test]

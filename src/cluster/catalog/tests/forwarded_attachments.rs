@@ -7,7 +7,7 @@ use crate::catalog::forwarding_gate::{Access, Gate, OpenRequest};
 use crate::state::storage::{StorageCondition, StorageProblem};
 
 impl Cluster {
-    pub(super) fn forward(&mut self, node: &str, purpose: Purpose<'_>) -> Result<u64, CatalogError> {
+    pub(super) fn forward(&mut self, node: &str, purpose: Purpose<'_>) -> Result<u64, Error> {
         let id = self.edit(|edit, _| forwarded::plan_attach(edit, "data", (node, None), purpose))?;
         self.commit_edit(|edit| forwarded::record_device(edit, "data", id, "/dev/shimai/data", 8 * MIB));
         Ok(id)
@@ -183,7 +183,7 @@ fn refusal_during_a_migration_names_the_node_to_detach() {
     cluster.forward("c", Purpose::Writer).unwrap();
     cluster.forward("d", Purpose::Incoming).unwrap();
     for node in ["c", "d"] {
-        let next = crate::catalog::check_departure(&cluster.state, node, false).unwrap_err().next.unwrap();
+        let next = crate::catalog::check_departure(&cluster.state, node, false).unwrap_err().advice.unwrap();
         assert!(next.ends_with(&format!("volume detach data --from {node}")), "{next}");
     }
 }

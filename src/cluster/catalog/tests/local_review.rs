@@ -17,7 +17,7 @@ fn load(resource: &str, number: u16) -> LocalChange {
 }
 
 impl Cluster {
-    fn review_on(&self, node: &str, change: &LocalChange, consent: Consent) -> Result<Verdict, CatalogError> {
+    fn review_on(&self, node: &str, change: &LocalChange, consent: Consent) -> Result<Verdict, Error> {
         review_local(&self.state, node, change, consent, Timestamp(1))
     }
 

@@ -10,7 +10,7 @@ use crate::status::FailureCount;
 use MemberState::{AttachOnly, Gone, Leaving, Restarting, Storing};
 
 impl Cluster {
-    pub(super) fn declare(&mut self, node: &str, wanted: MemberState) -> Result<(), CatalogError> {
+    pub(super) fn declare(&mut self, node: &str, wanted: MemberState) -> Result<(), Error> {
         self.edit(|edit, _| set_member_state(edit, node, wanted))
     }
 
@@ -30,7 +30,7 @@ impl Cluster {
         new.map(|new| new.node)
     }
 
-    fn progress(&self, node: &str) -> Result<String, CatalogError> {
+    fn progress(&self, node: &str) -> Result<String, Error> {
         match host_move(&self.state, "data", node) {
             Some(HostMove::Running(activity)) => Ok(activity.text),
             Some(HostMove::Blocked(error)) => Err(error),
@@ -49,7 +49,7 @@ fn only_a_storing_node_gets_a_copy_whether_it_is_online_or_not() {
             cluster.lose("a");
         }
         cluster.declare("a", state).unwrap();
-        let mut create = |request| cluster.plan(&request, Origin::Blank { size: MIB }).map_err(|it| it.next.unwrap());
+        let mut create = |request| cluster.plan(&request, Origin::Blank { size: MIB }).map_err(|it| it.advice.unwrap());
         assert_eq!(create(NewVolume { copies: Some(3), ..request("data") }), Err("node state a storing".into()));
         assert!(create(NewVolume { nodes: vec!["a".into(), "b".into()], ..request("data") }).is_err());
         create(NewVolume { preferred_node: Some("a".into()), ..request("data") }).unwrap();
@@ -266,7 +266,7 @@ fn evacuation_of_the_only_copy_is_blocked_while_its_node_is_in_standby() {
         let mut cluster = Cluster::with_copies(copies);
         cluster.move_away("a");
         cluster.configure("node standby a");
-        let next = cluster.progress("a").err().and_then(|error| error.next);
+        let next = cluster.progress("a").err().and_then(|error| error.advice);
         assert_eq!(next.as_deref(), (copies == 1).then_some("node unstandby a"));
         cluster.configure("node unstandby a");
         cluster.progress("a").unwrap();
@@ -312,7 +312,7 @@ fn evacuation_continues_with_a_colocated_volume_that_keeps_the_primary() {
         cluster.count("d");
         assert!(cluster.progress("a").is_ok(), "a new evacuation is accepted");
         cluster.declare("a", Leaving).unwrap();
-        let progress = cluster.progress("a").map_err(|it| (it.is_transient, it.next));
+        let progress = cluster.progress("a").map_err(|it| (it.is_transient, it.advice));
         assert_eq!(progress.err(), waits.then(|| (true, Some("volume show log".to_owned()))), "{constraint}");
     }
 }

@@ -38,6 +38,7 @@ use crate::state::ClusterState;
 use crate::state::history::Report;
 use crate::state::{Entry, Incarnation, LeaderId, Member, MemberKind};
 use crate::status::Timestamp;
+use shimai_model::Error;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const MIB: u64 = 1 << 20;
@@ -116,8 +117,8 @@ impl Cluster {
     /// Prepares a change without committing it.
     fn propose<T>(
         &mut self,
-        change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
-    ) -> Result<(T, Option<Entry>), CatalogError> {
+        change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, Error>,
+    ) -> Result<(T, Option<Entry>), Error> {
         self.edits += 1;
         let mut edit = Edit::new(&self.state, Timestamp(1), self.edits << 32);
         let value = change(&mut edit, &self.offers)?;
@@ -140,10 +141,7 @@ impl Cluster {
         assert!(entry.is_none_or(|entry| self.apply(&entry)));
     }
 
-    fn edit<T>(
-        &mut self,
-        change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
-    ) -> Result<T, CatalogError> {
+    fn edit<T>(&mut self, change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, Error>) -> Result<T, Error> {
         let (value, entry) = self.propose(change)?;
         assert!(entry.is_none_or(|entry| self.apply(&entry)));
         Ok(value)
@@ -158,7 +156,7 @@ impl Cluster {
         self.commit_edit(advance_copies);
     }
 
-    fn plan(&mut self, request: &NewVolume, origin: Origin<'_>) -> Result<u64, CatalogError> {
+    fn plan(&mut self, request: &NewVolume, origin: Origin<'_>) -> Result<u64, Error> {
         self.edit(|edit, offers| {
             let volume = check_new_volume(edit, request, origin)?;
             plan_create(edit, request, origin, volume, offers)

@@ -16,7 +16,7 @@ fn mounted() -> NewVolume {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, CatalogError>, expected: &str) {
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
     let message = result.unwrap_err().message;
     assert!(message.contains(expected), "{message}");
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::configuration::tree;
 
-fn rename(cluster: &mut Cluster, old: &str, new: &str) -> Result<u64, CatalogError> {
+fn rename(cluster: &mut Cluster, old: &str, new: &str) -> Result<u64, Error> {
     cluster.edit(|edit, offers| plan_rename(edit, old, new, offers))
 }
 

@@ -11,7 +11,7 @@ fn submission(key: Option<&str>, target: Target) -> Submission {
 }
 
 /// Plans the creation of `data` with the key `new`, and returns the id of its record.
-fn create(edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<u64, CatalogError> {
+fn create(edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<u64, Error> {
     let (request, origin) = (request("data"), Origin::Blank { size: MIB });
     let planned = submission(Some("new"), Target::NewVolume).plan(edit, &Goal::Committed, |edit| {
         let volume = check_new_volume(edit, &request, origin)?;
@@ -23,11 +23,11 @@ fn create(edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<u64, CatalogError>
 fn delete(cluster: &mut Cluster, submission: &Submission) -> Result<Option<u64>, ErrorKind> {
     let planned =
         cluster.edit(|edit, _| submission.plan(edit, &Goal::Committed, |edit| plan_delete(edit, "data", false)));
-    planned.map(|it| it.record).map_err(|error| error.kind())
+    planned.map(|it| it.record).map_err(|error| error.kind)
 }
 
 fn outcome(cluster: &Cluster, id: u64) -> Option<Result<(), ErrorKind>> {
-    request_outcome(&cluster.state, cluster.state.catalog().request(id).unwrap()).map(|it| it.map_err(|it| it.kind()))
+    request_outcome(&cluster.state, cluster.state.catalog().request(id).unwrap()).map(|it| it.map_err(|it| it.kind))
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn of_two_concurrent_requests_with_one_key_the_second_finds_the_first() {
     let (_, late) = cluster.propose(create).unwrap();
     let id = cluster.edit(create).unwrap();
     assert!(!cluster.apply(&late.unwrap()) && cluster.edit(create).is_err());
-    let found = |target| submission(Some("new"), target).repetition(cluster.state.catalog()).map_err(|it| it.kind());
+    let found = |target| submission(Some("new"), target).repetition(cluster.state.catalog()).map_err(|it| it.kind);
     assert_eq!(found(Target::NewVolume), Ok(Some(Repetition { record: Some(id) })));
     assert_eq!(found(Target::Other), Err(ErrorKind::Conflict));
 }
@@ -94,7 +94,7 @@ fn key_of_a_rollback_lasts_a_day_and_is_refused_beyond_the_limit() {
     let submit = |edit: &mut Edit<'_>, command: &str, key: &str| {
         let mut request = submission(Some(key), Target::Other);
         request.record.command = command.into();
-        request.plan(edit, &Goal::Saved, |_| Ok(())).map(drop).map_err(|error| error.kind())
+        request.plan(edit, &Goal::Saved, |_| Ok(())).map(drop).map_err(|error| error.kind)
     };
     submit(&mut edit, "snapshot rollback", "ticket").unwrap();
     for (now, repetition) in [(KEY_SECONDS, Err(ErrorKind::Conflict)), (KEY_SECONDS + 1, Ok(()))] {
@@ -152,7 +152,7 @@ fn undone_rollback_does_not_succeed_when_a_later_command_has_cleared_its_failure
         cluster.start("b");
         let second = cluster.edit(roll_back).unwrap();
         cluster.settle("data");
-        let results = [first, second].map(|it| it.commit_outcome(&cluster.state).unwrap().map_err(|it| it.kind()));
+        let results = [first, second].map(|it| it.commit_outcome(&cluster.state).unwrap().map_err(|it| it.kind));
         assert_eq!(results, [Err(expected), Ok(())]);
     }
 }
@@ -162,7 +162,7 @@ fn submit<T>(
     cluster: &mut Cluster,
     goal: &Goal,
     object: &str,
-    plan: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
+    plan: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, Error>,
 ) -> u64 {
     let target = if *goal == Goal::SnapshotReady { Target::NewSnapshot } else { Target::Other };
     let mut submission = submission(None, target);
@@ -170,13 +170,13 @@ fn submit<T>(
     cluster.edit(|edit, offers| submission.plan(edit, goal, |edit| plan(edit, offers))).unwrap().record.unwrap()
 }
 
-fn cancel(cluster: &mut Cluster, id: u64) -> Result<(), CatalogError> {
+fn cancel(cluster: &mut Cluster, id: u64) -> Result<(), Error> {
     cluster.edit(|edit, _| cancel_request(edit, edit.state.catalog().request(id).unwrap()))
 }
 
 #[test]
 fn cancelled_request_fails_and_leaves_the_disks_as_they_were() {
-    type Plan = fn(&mut Edit<'_>, &NodeOffers) -> Result<(), CatalogError>;
+    type Plan = fn(&mut Edit<'_>, &NodeOffers) -> Result<(), Error>;
     let replace: Plan = |edit, offers| plan_add_copy(edit, "data", &copies::instead_of("c", "d"), offers).map(drop);
     let cases: [(Goal, usize, Plan); 6] = [
         (Goal::Served, 2, |edit, offers| plan_grow(edit, "data", 16 * MIB, offers).map(drop)),

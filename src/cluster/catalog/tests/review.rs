@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Plans and reviews a command as the manager does, and returns its entry.
-    fn review_command(&mut self, line: &str) -> Result<(Entry, Verdict), CatalogError> {
+    fn review_command(&mut self, line: &str) -> Result<(Entry, Verdict), Error> {
         let command = commands::ClusterCommand::parse(line.split(' '));
         let mut options = ReviewOptions::of_command(&command);
         options.keeps_primaries = true;
@@ -85,7 +85,7 @@ impl Cluster {
         review(&self.state, &entry, &options, NOW).map(|verdict| (entry, verdict))
     }
 
-    pub(super) fn run_command(&mut self, line: &str) -> Result<Verdict, CatalogError> {
+    pub(super) fn run_command(&mut self, line: &str) -> Result<Verdict, Error> {
         let (entry, verdict) = self.review_command(line)?;
         assert!(self.apply(&entry), "{line}");
         Ok(verdict)
@@ -176,7 +176,7 @@ fn move_is_refused_if_a_constraint_would_undo_it() {
         let mut cluster = Cluster::with_service();
         cluster.configure(constraint);
         assert_refused(cluster.review_command("resource move db b"), "would move to b, and then to a");
-        let next = cluster.review_command("resource move db b").unwrap_err().next.unwrap();
+        let next = cluster.review_command("resource move db b").unwrap_err().advice.unwrap();
         assert_eq!(next, "constraint location add cli-prefer-db db b INFINITY");
         cluster.review_command("resource move db b --force").unwrap();
         cluster.review_command("resource move db a").unwrap();
@@ -482,5 +482,5 @@ fn mount_is_a_writer_while_the_contents_of_its_volume_are_checked() {
     let mut cluster = Cluster::with_copies(2);
     cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false)).unwrap();
     let error = cluster.review_command("resource create raw disk volume=data/0").unwrap_err();
-    assert_eq!(error.next.as_deref(), Some("volume set data --no-mount"), "{error}");
+    assert_eq!(error.advice.as_deref(), Some("volume set data --no-mount"), "{error}");
 }

@@ -52,7 +52,7 @@ fn bad_recipient_or_option_is_refused_with_its_cause() {
         ("alert update run path=shimai:mail", "expected an absolute path"),
         ("alert recipient add post value=|sh", "expected a mail address"),
         ("alert recipient add chat value=ftp://a/hush", "expected a URL"),
-        ("alert test pots", "\"pots\" is not a valid alert"),
+        ("alert test pots", "there is no alert \"pots\""),
     ] {
         let error = read(&before, &words(line)).unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("hush"), "{line}: {error}");

@@ -101,6 +101,12 @@ pub enum AdaptationError {
     Command(#[from] CommandError),
 }
 
+impl From<AdaptationError> for shimai_model::Error {
+    fn from(error: AdaptationError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
 /// A `disk` resource with one of DRBD's device paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Disk {

@@ -42,6 +42,15 @@ pub enum TypedError {
     Untranslatable(String),
 }
 
+impl From<TypedError> for shimai_model::Error {
+    fn from(error: TypedError) -> Self {
+        match error {
+            TypedError::Command(error) => error.into(),
+            other => Self::new(format!("{other}; nothing has changed")),
+        }
+    }
+}
+
 impl From<Omission> for TypedError {
     fn from(omission: Omission) -> Self {
         match omission {

@@ -19,6 +19,7 @@ use crate::configuration::{Configuration, Location, Role, Service};
 use crate::state::history::Report;
 use crate::status::plan::{Plan, Task};
 use crate::status::{JoinState, Status, Timestamp};
+use shimai_model::error_kind::ErrorKind;
 
 /// A `clusvcadm`-style operation on a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +100,17 @@ pub enum OperationRefusal {
     /// The configuration change is invalid.
     #[error(transparent)]
     Word(#[from] CommandError),
+}
+
+impl From<OperationRefusal> for shimai_model::Error {
+    fn from(refusal: OperationRefusal) -> Self {
+        let error = Self::new(refusal.to_string());
+        match refusal {
+            OperationRefusal::Unknown(_) => error.with_kind(ErrorKind::NotFound),
+            OperationRefusal::Word(cause) => error.with_kind(cause.kind()),
+            _ => error,
+        }
+    }
 }
 
 /// Returns the configuration change that performs `operation` on the service `id`, optionally towards `node`.

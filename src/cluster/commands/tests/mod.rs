@@ -368,7 +368,7 @@ fn admin_commands_parse_to_operations() {
 fn load_fails_as_a_whole_and_names_the_line() {
     let text = "pcs property set stonith-enabled=false\n\nresource create x Dummy \\\n  op monitor interval=5s\nresource delete y\n";
     let error = load(&Configuration::default(), text).unwrap_err();
-    assert_eq!(error.to_string(), "line 5: \"y\" is not a valid resource; the choices are x");
+    assert_eq!(error.to_string(), "line 5: there is no resource \"y\"");
     assert_eq!(load(&sample(), "status").unwrap_err().source, LineErrorKind::NoChange);
     let cycle = "constraint order web then shop\nconstraint order shop then web\n";
     assert_eq!(
@@ -396,7 +396,7 @@ fn errors_name_the_argument_and_the_valid_choices() {
     let cases = [
         ("resuorce create x y", "\"resuorce\" is not a valid command; did you mean \"resource\"?"),
         ("resource craete x y", "\"craete\" is not a valid command; did you mean \"create\"?"),
-        ("resource delete wbe", "\"wbe\" is not a valid resource; did you mean \"web\"?"),
+        ("resource delete wbe", "there is no resource \"wbe\"; did you mean web?"),
         ("resource create x Dummy clone x", "x: it is named twice"),
         ("resource create x Dummy --group x", "x: it is named twice"),
         ("resource create web Dummy", "a resource \"web\" already exists"),
@@ -410,7 +410,7 @@ fn errors_name_the_argument_and_the_valid_choices() {
             "interval cannot be \"soon\"; expected a time (30, 30s, 5min, 500ms)",
         ),
         ("resource meta web interleav=1", "\"interleav\" is not a valid resource option; did you mean \"interleave\"?"),
-        ("resource move data-clone nowhere", "\"nowhere\" is not a valid node; the choices are a, b, c"),
+        ("resource move data-clone nowhere", "there is no node \"nowhere\""),
         (
             "resource update shop ip=1",
             "shop: it is a group or clone, which has only meta attributes; use `resource meta`",

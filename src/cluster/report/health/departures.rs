@@ -51,7 +51,7 @@ pub fn of_evacuations(state: &ClusterState) -> Vec<Finding> {
         }
         found.extend(moves.filter_map(|(volume, progress)| match progress {
             HostMove::Blocked(error) if !error.is_transient || recorded.is_some() => {
-                Some(warning(volume, &error.message, error.next.as_deref()))
+                Some(warning(volume, &error.message, error.advice.as_deref()))
             }
             HostMove::Due => Some(warning(volume, recorded?, None)),
             HostMove::Blocked(_) | HostMove::Running(_) => None,

@@ -2,11 +2,11 @@
 
 mod attachment;
 mod checksums;
-mod error;
 mod export;
 mod identity;
 pub(crate) mod kept_services;
 pub(crate) mod members;
+mod name;
 mod operation;
 pub(crate) mod reported;
 mod requests;
@@ -21,10 +21,10 @@ pub use attachment::{
 };
 pub(super) use attachment::{end_at_foreign_grant, end_at_lossy_grant};
 pub use checksums::CHECKSUM_DISK_OPTION;
-pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, ExportSession, VolumeExport};
 pub(crate) use identity::{Identity, is_node};
 pub use members::{MemberState, has_lost_address, is_being_evacuated, member_state, running_evacuations};
+pub use name::check_name;
 pub use operation::{Failure, Operation, OperationKind, Progress, Source, Stage, StoppedDisk};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use restore::{BackupSeries, ImportIntent, NewestBackup, Restore, RestoreIntent, RestoreStage, SourceBackup};

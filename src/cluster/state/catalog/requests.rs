@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CatalogError;
 use crate::state::Incarnation;
 use crate::status::Timestamp;
+use shimai_model::Error;
 
 /// An idempotency key, and the request that it belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct RequestRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
     /// Why it has failed.
-    pub error: Option<CatalogError>,
+    pub error: Option<Error>,
 }
 
 /// The condition under which a request has succeeded.

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::requests::{RequestKey, RequestRecord};
 use super::schedule::{JobKind, Schedule};
-use super::{CatalogError, Failure, Operation, Progress, Snapshot, Source};
+use super::{Failure, Operation, Progress, Snapshot, Source};
 use crate::status::Timestamp;
-use shimai_model::error_kind::ErrorKind;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use shimai_model::member::Incarnation;
-use shimai_model::names;
 
 /// The pool that every node has without any setup.
 pub const DEFAULT_POOL: &str = "default";
@@ -446,14 +446,8 @@ impl Catalog {
     ///
     /// # Errors
     /// There is none.
-    pub fn volume(&self, name: &str) -> Result<&Volume, CatalogError> {
-        self.volumes.get(name).ok_or_else(|| {
-            let message = match names::nearest(name, self.volumes.keys().map(String::as_str)) {
-                Some(nearest) => format!("there is no volume {name:?}; did you mean {nearest}?"),
-                None => format!("there is no volume {name:?}"),
-            };
-            CatalogError::of(ErrorKind::NotFound, message).next("volume list")
-        })
+    pub fn volume(&self, name: &str) -> Result<&Volume, Error> {
+        Object::Volume.find(&self.volumes, name)
     }
 
     /// Every disk with its node: those of copies, operations, snapshots and tombstones.

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::configuration::Alert;
 use shimai_cluster::configuration::health_alert::{self, CA_BUNDLE_OPTION, Channel, FROM_OPTION};
 use shimai_cluster::report::alert::AlertEvent;
 use shimai_cluster::report::notification::Message;
 use shimai_manager::Manager;
 use shimai_manager::alerts::{self, ProgramError};
+use shimai_model::Error;
 
 use super::mail::Mail;
 use super::webhook::{self, WebhookError};
@@ -58,8 +58,8 @@ impl Delivery {
     }
 
     /// Handles the member call. The error ends with what a program has printed.
-    pub(crate) async fn serve(self, node: &Node) -> Result<(), CatalogError> {
-        let manager = membership::manager(node).await.map_err(|error| CatalogError::new(error.to_string()))?;
+    pub(crate) async fn serve(self, node: &Node) -> Result<(), Error> {
+        let manager = membership::manager(node).await.map_err(|error| Error::new(error.to_string()))?;
         let Err(error) = self.send(node.name()).await else {
             manager.alert_failures().clear(&self.alert, &self.recipient);
             return Ok(());
@@ -76,7 +76,7 @@ impl Delivery {
             text = text.replace(&self.recipient, "RECIPIENT");
         }
         tracing::warn!(alert = self.alert.id, "cannot deliver a message: {text}");
-        Err(CatalogError::new(text))
+        Err(Error::new(text))
     }
 
     async fn send(&self, node: &str) -> Result<(), DeliveryError> {

@@ -233,7 +233,7 @@ async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<Finding>>)
 
 #[cfg(test)]
 mod tests {
-    use shimai_cluster::catalog::CatalogError;
+    use shimai_model::Error;
 
     use super::*;
 
@@ -243,7 +243,7 @@ mod tests {
         let source = serde_json::from_str::<MemberHealth>("?").unwrap_err();
         for error in [
             AskError::Unsupported { node: "a".into() },
-            AskError::Refused(CatalogError::new("failed")),
+            AskError::Refused(Error::new("failed")),
             AskError::BadReply { node: "a".into(), source },
         ] {
             let expected = unknown("a", &error);

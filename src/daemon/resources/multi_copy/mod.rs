@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use shimai_config::{Config, OnNoData, Resource};
 use shimai_engine::{MultiCopySpec, PeerSpec};
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_replica::MultiCopyOptions;
 
@@ -59,7 +60,7 @@ pub(crate) fn check_configuration(node: &Node, config: &Config, resource: &Resou
 
 /// Refuses a multi-copy resource that no grants would protect. Returns whether it was promoted outside the cluster.
 pub(crate) fn check_management(node: &Node, name: &str) -> Result<bool, RequestError> {
-    let refuse = |message, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
+    let refuse = |message, next: String| Err(RequestError::Command(Error::new(message).next(next)));
     match node.has_grants(name) {
         Some(true) => Ok(false),
         Some(false) => refuse(

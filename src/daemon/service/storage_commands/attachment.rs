@@ -3,7 +3,8 @@
 use shimai_api::Note;
 use shimai_api::action::{AttachVolume, DetachVolume, MoveVolume};
 use shimai_cluster::catalog::forwarded_attachments::{self, Purpose, attached_name};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, NodeOffers};
+use shimai_cluster::catalog::{self, Edit, Goal, NewCopy, NodeOffers};
+use shimai_model::Error;
 use tokio::time::Instant;
 
 use super::volume::{Outcome, Run};
@@ -67,7 +68,7 @@ impl Run<'_> {
             let stays_unformatted = request.will_format && edit.volume(name)?.awaits_format;
             forwarded_attachments::plan_attach(edit, name, (node, request.owner.as_deref()), purpose)?;
             edit.volume(name)?.awaits_format |= stays_unformatted;
-            Ok::<(), CatalogError>(())
+            Ok::<(), Error>(())
         };
         let state = self.manager.writable_state().await?;
         let trial = self.context.rehearse(&state, plan);
@@ -135,10 +136,10 @@ impl Run<'_> {
 }
 
 /// Returns `None` for an attachment that makes its node the Primary.
-fn forwarding_purpose(request: &AttachVolume) -> Result<Option<Purpose<'_>>, CatalogError> {
+fn forwarding_purpose(request: &AttachVolume) -> Result<Option<Purpose<'_>>, Error> {
     match &request.snapshot {
         Some(_) if request.migratable || request.incoming => {
-            Err(CatalogError::usage("a snapshot is attached read-only, so it cannot be migratable or incoming"))
+            Err(Error::usage("a snapshot is attached read-only, so it cannot be migratable or incoming"))
         }
         Some(snapshot) => Ok(Some(Purpose::Snapshot(snapshot))),
         None if request.incoming => Ok(Some(Purpose::Incoming)),

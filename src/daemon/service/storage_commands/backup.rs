@@ -4,26 +4,23 @@ use shimai_api::action::{StartBackup, StartRestore};
 use shimai_api::view::{BackupJobView, ListedBackup, OperationState};
 use shimai_api::{ErrorKind, Note, build};
 use shimai_backup::listing::ON_DEMAND;
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+use shimai_cluster::catalog::{self, Edit, Goal};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::timeline::StorageKind;
+use shimai_model::Error;
 
 use super::context::Context;
 use crate::storage::backup_jobs::{self, Start, listing, locations};
 use crate::storage::schedules::trial;
 use crate::storage::{restores, users};
 
-pub(super) async fn start_backup(
-    context: &Context,
-    state: &ClusterState,
-    request: &StartBackup,
-) -> Result<(), CatalogError> {
+pub(super) async fn start_backup(context: &Context, state: &ClusterState, request: &StartBackup) -> Result<(), Error> {
     let name = &request.volume;
     state.catalog().volume(name)?;
     let known = locations::for_writing(state.catalog(), name, &request.location)?;
     trial::check_volume_mounts(state.catalog(), name, &known.location)?;
     let runner = catalog::job_runner(state, name).ok_or_else(|| {
-        CatalogError::of(ErrorKind::Unavailable, format!("cannot back up {name} while it has no Primary"))
+        Error::of(ErrorKind::Unavailable, format!("cannot back up {name} while it has no Primary"))
             .next(format!("why {name}"))
     })?;
     let path = [known.location.trim_end_matches('/'), ON_DEMAND].join("/");
@@ -35,11 +32,11 @@ pub(super) async fn start_restore(
     context: &Context,
     state: &ClusterState,
     request: &StartRestore,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let StartRestore { volume, new_volume, node, .. } = request.clone();
     let backup = listing::find(&context.manager().await?, state, request).await?;
     if backup.is_encrypted {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::Denied,
             "the backup is encrypted, and the daemon has no secret key; restore it on a node, with --identity",
         ));
@@ -52,12 +49,12 @@ pub(super) async fn start_restore(
     start(context, state, Start { job, recipients: Vec::new() }).await
 }
 
-fn check_new_volume(state: &ClusterState, name: &str) -> Result<(), CatalogError> {
+fn check_new_volume(state: &ClusterState, name: &str) -> Result<(), Error> {
     catalog::check_name("volume", name)?;
     match state.catalog().volumes.get(name) {
         // A repetition continues an interrupted restore.
         Some(volume) if !volume.restore.as_ref().is_some_and(|it| it.is_new_volume) => {
-            Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already; choose another name")))
+            Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already; choose another name")))
         }
         _ => Ok(()),
     }
@@ -68,11 +65,11 @@ async fn check_overwrite(
     state: &ClusterState,
     name: &str,
     backup: &ListedBackup,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     state.catalog().volume(name)?;
     // A network caller can fill a volume of its own and back that up. Such data must not reach a mount, whose programs a node may run.
     if !backup.is_own {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::Denied,
             format!(
                 "the backup was not taken from the present volume {name}; restore it as a new volume, or run `shimai restore` on a node"
@@ -81,7 +78,7 @@ async fn check_overwrite(
     }
     // The job would refuse this only after it has stopped the services.
     if let Some(why) = restores::snapshot_obstacle(&context.manager().await?, state, name).await {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::NoSpace,
             format!(
                 "cannot keep the present data of {name} in a snapshot: {why}; make room, or run `shimai restore --no-snapshot` on a node to lose that data"
@@ -93,7 +90,7 @@ async fn check_overwrite(
 }
 
 /// Commits the request, and starts the job. A job that ends at once gives the request its result.
-async fn start(context: &Context, state: &ClusterState, mut start: Start) -> Result<(), CatalogError> {
+async fn start(context: &Context, state: &ClusterState, mut start: Start) -> Result<(), Error> {
     let manager = context.manager().await?;
     let record = &context.submission.record;
     start.job.caller.clone_from(&record.caller);
@@ -114,7 +111,7 @@ async fn start(context: &Context, state: &ClusterState, mut start: Start) -> Res
     }
     let job = backup_jobs::start_on_its_node(&manager, start).await?;
     match job.state {
-        OperationState::Failed => return Err(CatalogError::of(ErrorKind::Failed, job.messages.join("\n"))),
+        OperationState::Failed => return Err(Error::of(ErrorKind::Failed, job.messages.join("\n"))),
         OperationState::Running => context.note(Note::JobStarted { node: job.node }),
         _ => job.messages.into_iter().for_each(|line| context.note(Note::BackupOutput { line })),
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::catalog;
+use shimai_model::Error;
 use shimai_model::units::format_size;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Run<'_> {
     /// Fails if a copy has bad blocks, or cannot be asked. Without checksums, it would serve their wrong data.
-    pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), CatalogError> {
+    pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), Error> {
         let (name, state) = (self.waiter.name, &self.waiter.before);
         let volume = state.catalog().volume(name)?;
         for (node, _) in volume.copies.iter().filter(|(_, copy)| volume.has_checksums() && !copy.disk.is_unbuilt()) {
@@ -25,14 +26,14 @@ impl Run<'_> {
                 let message = format!(
                     "the copy of {name} on {node} is not running, and may have damaged blocks that only its checksums reveal; start, replace or remove that copy first"
                 );
-                CatalogError::new(message).next(format!("why {name}"))
+                Error::new(message).next(format!("why {name}"))
             };
             if !catalog::is_online(state, node) {
                 return Err(unknown());
             }
             let status = probe(&self.manager, node, name).await.map_err(|why| {
                 let message = format!("cannot ask {node} whether its copy of {name} has damaged blocks: {why}");
-                CatalogError::of(why.kind(), message).next("node list")
+                Error::of(why.kind(), message).next("node list")
             })?;
             // A copy whose `checksum-disk` is lost starts only without checksums.
             if !status.has_disk && !volume.options.contains_key(catalog::CHECKSUM_DISK_OPTION) {
@@ -42,14 +43,14 @@ impl Run<'_> {
                 let message = format!(
                     "the copy of {name} on {node} has damaged blocks, which would read as wrong data without checksums; overwrite them first, or accept them with `shimai repair`"
                 );
-                return Err(CatalogError::new(message).next(format!("why {name}")));
+                return Err(Error::new(message).next(format!("why {name}")));
             }
         }
         Ok(())
     }
 
     /// Fails if the table on a `checksum-disk` does not cover `size`. Such a table keeps the size with which it was started.
-    pub(super) async fn check_tables_cover(&self, size: u64) -> Result<(), CatalogError> {
+    pub(super) async fn check_tables_cover(&self, size: u64) -> Result<(), Error> {
         let name = self.waiter.name;
         let volume = self.waiter.before.catalog().volume(name)?;
         if size <= volume.size || !volume.has_checksums() {
@@ -58,10 +59,10 @@ impl Run<'_> {
         for (node, _) in volume.copies.iter().filter(|(_, copy)| copy.disk.pool.is_none()) {
             let status = probe(&self.manager, node, name).await.map_err(|why| {
                 let message = format!("cannot ask {node} whether the checksums of {name} allow that size: {why}");
-                CatalogError::of(why.kind(), message).next("node list")
+                Error::of(why.kind(), message).next("node list")
             })?;
             if let Some(limit) = status.covered_bytes.filter(|bytes| *bytes < size).map(format_size) {
-                return Err(CatalogError::new(format!(
+                return Err(Error::new(format!(
                     "cannot grow {name}: its checksum-disk on {node} covers only {limit}; extend the adopted disks, and start larger tables with `shimai volume set {name} checksums=off`, `shimai resource restart {name}` and `shimai volume set {name} checksums=on`"
                 )));
             }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use shimai_api::action::{CreateVolume, SnapshotName};
 use shimai_api::{Action, build};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Origin};
+use shimai_cluster::catalog::{self, Edit, Origin};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::conversion::new_volume;
@@ -45,7 +46,7 @@ pub(super) async fn of_volume(context: Arc<Context>, state: Arc<ClusterState>, m
 /// Refuses a request that cannot succeed before it costs a snapshot, because a caller may repeat it for hours.
 async fn check_fits(context: &Context, state: &ClusterState, source: &str, request: &CreateVolume) -> Outcome {
     if request.source.is_some() {
-        return Err(CatalogError::usage("a clone has either a snapshot or a volume as its source, not both"));
+        return Err(Error::usage("a clone has either a snapshot or a volume as its source, not both"));
     }
     catalog::check_unused_name(state.catalog(), &request.name)?;
     let (original, mut new) = (state.catalog().volume(source)?, new_volume(request));
@@ -56,7 +57,7 @@ async fn check_fits(context: &Context, state: &ClusterState, source: &str, reque
     let clone = catalog::check_new_volume(&trial, &new, origin)?;
     if clone.size < original.size {
         let least = catalog::format_size(original.size);
-        return Err(CatalogError::usage(format!("the volume {source} has {least}, and its clone cannot be smaller")));
+        return Err(Error::usage(format!("the volume {source} has {least}, and its clone cannot be smaller")));
     }
     catalog::plan_create(&mut trial, &new, origin, clone, &offers).map(drop)
 }

@@ -7,8 +7,8 @@
 
 use shimai_api::view::NodeState;
 use shimai_api::{Action, ErrorKind, Harm, Warning};
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::catalog::promises::{Consent, USERS_REFUSAL};
+use shimai_model::Error;
 
 /// What a request agrees to.
 #[derive(Clone, Copy, Debug)]
@@ -44,14 +44,14 @@ impl Agreement {
 }
 
 /// The error for the warnings that a request does not cover. It names all of them, because `--force` accepts all.
-pub(super) fn refusal(harms: &[Warning]) -> CatalogError {
+pub(super) fn refusal(harms: &[Warning]) -> Error {
     let only_ends_programs = harms.iter().all(|it| it.harm() == Some(Harm::EndedProgram));
     let (kind, summary) = match only_ends_programs {
         true => (ErrorKind::InUse, USERS_REFUSAL),
         false => (ErrorKind::Refused, "nothing was changed; to accept the following, add --force"),
     };
     let lines = std::iter::once(summary.to_owned()).chain(harms.iter().map(ToString::to_string));
-    CatalogError::of(kind, Vec::from_iter(lines).join("\n"))
+    Error::of(kind, Vec::from_iter(lines).join("\n"))
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn refusal_names_every_harm_and_is_in_use_only_for_programs() {
         let all = refusal(&warnings()[1..]);
-        assert_eq!((all.kind(), all.message.lines().count()), (ErrorKind::Refused, 4));
-        assert_eq!(refusal(&warnings()[3..]).kind(), ErrorKind::InUse);
+        assert_eq!((all.kind, all.message.lines().count()), (ErrorKind::Refused, 4));
+        assert_eq!(refusal(&warnings()[3..]).kind, ErrorKind::InUse);
     }
 }

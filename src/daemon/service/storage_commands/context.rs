@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
+use shimai_api::{Action, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
-use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, Submission, request_outcome};
+use shimai_cluster::catalog::{CATALOG_LEVEL, Edit, Goal, Submission, request_outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::{Manager, SupportedLevel, export_tls};
-use shimai_watch::storage_view::{self, api_error, operation_view, volume_view};
+use shimai_model::Error;
+use shimai_watch::storage_view::{self, operation_view, volume_view};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ use super::places::{self, Inspections};
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
+use crate::service::FailedRequest;
 use crate::service::dry_runs::effect_views;
 
 /// What every handler of a change gets.
@@ -71,7 +73,7 @@ impl Context {
         })
     }
 
-    pub(super) async fn manager(&self) -> Result<Arc<Manager>, CatalogError> {
+    pub(super) async fn manager(&self) -> Result<Arc<Manager>, Error> {
         Ok(membership::manager(&self.node).await?)
     }
 
@@ -79,15 +81,15 @@ impl Context {
     pub(super) fn rehearse<T>(
         &self,
         state: &ClusterState,
-        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, CatalogError>,
-    ) -> Result<T, CatalogError> {
+        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut edit = Edit::new(state, Timestamp(shimai_io::clock::time_of_day().as_secs()), 0);
         let value = plan(&mut edit)?;
         edit.review(self.review.consent).map(|_| value)
     }
 
     /// Pauses before the next attempt of a check that was first tried at `since`, if its error can pass.
-    pub(super) async fn wait_if_transient(&self, error: CatalogError, since: Instant) -> Result<(), CatalogError> {
+    pub(super) async fn wait_if_transient(&self, error: Error, since: Instant) -> Result<(), Error> {
         match self.review.gives_up_after(since.elapsed()) {
             true => Err(error),
             false => Manager::wait_if_transient(error, since).await,
@@ -102,14 +104,14 @@ impl Context {
     pub(super) async fn commit<T: Send>(
         &self,
         goal: Goal,
-        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
-    ) -> Result<T, CatalogError> {
+        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
+    ) -> Result<T, Error> {
         let mut value = None;
         self.commit_any(goal, &mut |edit: &mut Edit<'_>| plan(edit).map(|result| value = Some(result))).await?;
         Ok(value.expect("the plan has succeeded"))
     }
 
-    async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), CatalogError> {
+    async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), Error> {
         let (manager, is_admitted) = (self.manager().await?, self.is_admitted());
         // The level cannot be raised while a member is down, so each command raises it as far as possible.
         let is_raisable = manager.consensus().latest().required_level() < CATALOG_LEVEL;
@@ -150,7 +152,7 @@ impl Context {
         manager: &Arc<Manager>,
         goal: &Goal,
         mut plan: Plan<'_>,
-    ) -> Result<((bool, Option<u64>), Verdict), CatalogError> {
+    ) -> Result<((bool, Option<u64>), Verdict), Error> {
         let mut inspections = Inspections::default();
         loop {
             // The places of a plan that was held back.
@@ -189,7 +191,7 @@ impl Context {
     }
 
     /// Warns of the harms in places that the leader will use later for this request. They come from a plan on trial.
-    pub(super) async fn inspect_places(&self, places: &BTreeSet<places::Place>) -> Result<(), CatalogError> {
+    pub(super) async fn inspect_places(&self, places: &BTreeSet<places::Place>) -> Result<(), Error> {
         let mut inspections = Inspections::default();
         inspections.inspect(&self.manager().await?, places).await;
         inspections.harms(places).into_iter().flatten().for_each(|warning| self.warn(warning));
@@ -198,7 +200,7 @@ impl Context {
 
     /// Refuses the request for the warnings so far that it does not cover. The first commit does that, so a handler calls this only
     /// before it changes something outside the catalog.
-    pub(super) fn check_consent(&self) -> Result<(), CatalogError> {
+    pub(super) fn check_consent(&self) -> Result<(), Error> {
         let mut result = self.result.lock();
         result.lacks_consent = !result.harms.is_empty();
         if result.lacks_consent { Err(consent::refusal(&result.harms)) } else { Ok(()) }
@@ -220,7 +222,7 @@ impl Context {
     }
 
     /// Corrects the result of a handler that has seen only a later state than the one in which its request ended.
-    pub(super) fn recorded_result(&self, result: Result<(), CatalogError>) -> Result<(), CatalogError> {
+    pub(super) fn recorded_result(&self, result: Result<(), Error>) -> Result<(), Error> {
         let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) else { return result };
         let record = self.record().and_then(|id| state.catalog().request(id));
         // The handler of a saved request may do more than its record covers.
@@ -274,15 +276,12 @@ impl Context {
     }
 
     /// Completes the reply with the views of the objects that `action` concerns.
-    pub(super) fn reply(&self, action: &Action, result: Result<(), CatalogError>) -> Result<Change, ApiError> {
+    pub(super) fn reply(&self, action: &Action, result: Result<(), Error>) -> Result<Change, FailedRequest> {
         let record = self.record();
-        if let Err(mut error) = result.map_err(api_error) {
-            error.operation = record.map(Id);
+        if let Err(error) = result {
             let collected = self.result.lock();
-            if collected.lacks_consent {
-                error.harms = collected.harms.iter().cloned().map(Into::into).collect();
-            }
-            return Err(error);
+            let harms = if collected.lacks_consent { collected.harms.clone() } else { Vec::new() };
+            return Err(FailedRequest { error, operation: record.map(Id), harms });
         }
         let mut change = self.result.lock().change.clone();
         if self.options.dry_run {
@@ -314,14 +313,14 @@ impl Context {
         }
         if change.export.is_some() {
             let authority = export_tls::read_authority_certificate(&membership::directory(&self.node));
-            change.authority = Some(authority.map_err(|error| ApiError::new(ErrorKind::Failed, error.to_string()))?);
+            change.authority = Some(authority.map_err(|error| Error::of(ErrorKind::Failed, error.to_string()))?);
         }
         Ok(change)
     }
 }
 
 /// A planning function without its type, so that the commit is compiled once.
-type Plan<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), CatalogError> + Send);
+type Plan<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), Error> + Send);
 
 fn add_views(change: &mut Change, state: &ClusterState, action: &Action) {
     if let Action::CreatePool(pool) = action {

@@ -2,9 +2,10 @@
 //! and `convert`.
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, AwaitedRequest, CatalogError, Edit, Goal, NewCopy};
+use shimai_cluster::catalog::{self, AwaitedRequest, Edit, Goal, NewCopy};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
+use shimai_model::Error;
 
 use super::volume::{Outcome, Run};
 use super::wait::pending_removal;
@@ -49,7 +50,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn commit_new_host(&self, request: &NewCopy) -> Result<AwaitedRequest, CatalogError> {
+    async fn commit_new_host(&self, request: &NewCopy) -> Result<AwaitedRequest, Error> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let (volume, old) = (before.catalog().volume(name)?, request.replaces.as_deref());
         let mut request = request.clone();

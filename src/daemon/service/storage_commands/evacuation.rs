@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use shimai_api::action::SetNodeState;
 use shimai_api::view::NodeState;
-use shimai_api::{ErrorKind, Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState};
+use shimai_api::{Note, Warning};
+use shimai_cluster::catalog::{self, Edit, Goal, HostMove, MemberState};
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::storage::StorageReport;
 use shimai_cluster::state::{ClusterState, Incarnation};
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -31,9 +33,7 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
         Some(NodeState::Leaving) => MemberState::Leaving,
         Some(NodeState::Gone) => MemberState::Gone,
         _ => {
-            return Err(CatalogError::usage(
-                "the request needs a state: storing, attach-only, restarting, leaving or gone",
-            ));
+            return Err(Error::usage("the request needs a state: storing, attach-only, restarting, leaving or gone"));
         }
     };
     let (node, earlier) = (&request.node, running_request(&before, &request.node).filter(|_| wanted.is_departing()));
@@ -62,9 +62,8 @@ pub(super) async fn evacuate(context: &Context, before: Arc<ClusterState>, old: 
         return repetition::join(context, &before, Some(earlier)).await;
     }
     let has_work = !catalog::is_evacuated(&before, old);
-    if !has_work && !before.members.contains_key(old) {
-        return Err(CatalogError::of(ErrorKind::NotFound, format!("there is no node {old:?} in this cluster"))
-            .next("node list"));
+    if !has_work {
+        Object::Node.find(&before.members, old)?;
     }
     let (manager, since) = (context.manager().await?, Instant::now());
     let places = loop {
@@ -100,7 +99,7 @@ fn evacuation_goal() -> Goal {
 }
 
 /// Plans all moves in one edit, so that the disks of earlier volumes count against the free space. Returns the new places.
-async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Result<BTreeSet<Place>, CatalogError> {
+async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Result<BTreeSet<Place>, Error> {
     let state = manager.writable_state().await?;
     let mut trial = Edit::new(&state, Timestamp::default(), 0);
     for (name, found) in Vec::from_iter(catalog::host_moves(&state, old)) {

@@ -8,10 +8,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
 use shimai_api::action::{ExportVolume, UnexportVolume};
 use shimai_api::{ErrorKind, Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
+use shimai_cluster::catalog::{self, Edit, Goal, NewExport};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::fingerprint;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::Context;
@@ -23,11 +24,7 @@ use crate::storage::users;
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-pub(super) async fn export(
-    context: &Context,
-    state: &ClusterState,
-    request: &ExportVolume,
-) -> Result<(), CatalogError> {
+pub(super) async fn export(context: &Context, state: &ClusterState, request: &ExportVolume) -> Result<(), Error> {
     let ExportVolume { volume: name, client, certificate, read_only, shared, address, port, .. } = request.clone();
     let fingerprint = certificate.as_deref().map(fingerprint_of).transpose()?;
     let new = NewExport { client, fingerprint, is_read_only: read_only, is_shared: shared, address, port };
@@ -67,14 +64,14 @@ pub(super) async fn export(
     Ok(())
 }
 
-pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Result<(), CatalogError> {
+pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Result<(), Error> {
     let (name, client) = (&request.volume, request.client.as_deref());
     // The hosts record the clients that have just disconnected, whose export names stay valid.
     let _ = timeout(APPLY_TIMEOUT, users::find(&context.node, name)).await;
     let before = context.manager().await?.consensus().latest();
     let removed = context.commit(Goal::Saved, |edit| catalog::unexport_volume(edit, name, client)).await;
     // The export may be missing because an earlier command has removed it, and has given up waiting.
-    if removed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
+    if removed.as_ref().err().is_none_or(|error| error.kind == ErrorKind::NotFound) {
         until_applied(context, &*context.manager().await?, name).await?;
     }
     let state = context.manager().await?.consensus().latest();
@@ -100,26 +97,24 @@ fn is_fenced(before: &ClusterState, after: &ClusterState, name: &str, client: &s
     Some(!new.valid_serials(old.exports.get(client)?).contains(&old.export_serial()))
 }
 
-pub(super) async fn forget_client(context: &Context, client: &str) -> Result<(), CatalogError> {
+pub(super) async fn forget_client(context: &Context, client: &str) -> Result<(), Error> {
     context.commit(Goal::Saved, |edit| catalog::forget_client(edit, client)).await?;
     context.note(Note::ClientForgotten { client: client.into() });
     Ok(())
 }
 
-fn fingerprint_of(pem: &str) -> Result<String, CatalogError> {
+fn fingerprint_of(pem: &str) -> Result<String, Error> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
     let valid = certificate.filter(|certificate| ParsedCertificate::try_from(certificate).is_ok());
+    valid.iter().try_for_each(export_port::check_not_expired).map_err(|error| Error::usage(error.to_string()))?;
     valid
-        .iter()
-        .try_for_each(export_port::check_not_expired)
-        .map_err(|error| CatalogError::usage(error.to_string()))?;
-    valid.as_ref().map(fingerprint).ok_or_else(|| {
-        CatalogError::usage("the client's certificate is not an X.509 version 3 certificate in PEM format")
-    })
+        .as_ref()
+        .map(fingerprint)
+        .ok_or_else(|| Error::usage("the client's certificate is not an X.509 version 3 certificate in PEM format"))
 }
 
 /// Waits until the volume's Primary has no connection that the current exports forbid. A later Primary never had one.
-async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Result<Arc<ClusterState>, CatalogError> {
+async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Result<Arc<ClusterState>, Error> {
     let (committed, deadline) = (manager.consensus().latest(), Instant::now() + PRIMARY_TIMEOUT);
     let Some(node) = catalog::holder(&committed, name).filter(|_| !context.options.no_wait) else {
         return Ok(committed);
@@ -135,7 +130,7 @@ async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Resu
                 "the exports of {name} are saved, but {node} has not confirmed them, so requests that a client has already sent may \
                  still be written"
             );
-            return Err(CatalogError::of(ErrorKind::Unfinished, message).next(format!("why {name}")));
+            return Err(Error::of(ErrorKind::Unfinished, message).next(format!("why {name}")));
         }
         sleep(RETRY_DELAY).await;
     }

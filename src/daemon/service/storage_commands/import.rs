@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use shimai_api::action::ImportVolume;
 use shimai_api::{ErrorKind, Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Import, NodeOffers};
+use shimai_cluster::catalog::{self, Edit, Goal, Import, NodeOffers};
 use shimai_io::task::spawn_blocking;
+use shimai_model::Error;
 use shimai_pool_disks::Condition;
 
 use super::places::added_by;
@@ -30,7 +31,7 @@ impl Run<'_> {
             Some(risk) if request.force => Warning::ImportForced { risk },
             Some(risk) => {
                 return Err(
-                    CatalogError::new(format!("{risk}; if no better disk is left, add --force")).next("pool scan PATH")
+                    Error::new(format!("{risk}; if no better disk is left, add --force")).next("pool scan PATH")
                 );
             }
         };
@@ -73,11 +74,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn find_disks(&self, request: &ImportVolume) -> Result<(Import, Condition), CatalogError> {
+    async fn find_disks(&self, request: &ImportVolume) -> Result<(Import, Condition), Error> {
         let (node, state, request) = (Arc::clone(&self.context.node), Arc::clone(&self.waiter.before), request.clone());
         let search = spawn_blocking(move || import::find(&node, &state, &request));
-        let hung =
-            |_| CatalogError::of(ErrorKind::Unavailable, "a pool does not respond; name the disk's pool with --pool");
+        let hung = |_| Error::of(ErrorKind::Unavailable, "a pool does not respond; name the disk's pool with --pool");
         tokio::time::timeout(SCAN_TIMEOUT, search).await.map_err(hung)?.map_err(|_| RequestError::Interrupted)?
     }
 }
@@ -87,8 +87,8 @@ fn plan(edit: &mut Edit<'_>, name: &str, found: &Import, offers: &NodeOffers) ->
     definition::check(name, edit.volume(name)?)
 }
 
-fn advise_bare(error: CatalogError, name: &str, found: &Import) -> CatalogError {
-    match error.next.is_none() && (found.settings.mount.is_some() || found.settings.vip.is_some()) {
+fn advise_bare(error: Error, name: &str, found: &Import) -> Error {
+    match error.advice.is_none() && (found.settings.mount.is_some() || found.settings.vip.is_some()) {
         true => error.next(format!("volume import {name} --disk {} --bare", found.disk.id)),
         false => error,
     }

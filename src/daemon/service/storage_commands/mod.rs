@@ -38,17 +38,17 @@ mod warnings;
 use std::sync::Arc;
 
 use shimai_api::action::{CreateVolume, SetVolume};
-use shimai_api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+use shimai_api::{Action, Change, ChangeOptions, Id, Note, PrepareRestore, build};
+use shimai_cluster::catalog::{self, Edit, Goal};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::spawn;
-use shimai_watch::storage_view::api_error;
+use shimai_model::Error;
 
 use self::consent::Agreement;
 use self::context::Context;
 pub(super) use self::wait::wait_for_request;
-use super::Caller;
 use super::views::request_record;
+use super::{Caller, FailedRequest};
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
@@ -62,9 +62,9 @@ pub(super) async fn perform(
     action: &Action,
     options: ChangeOptions,
     out: &Arc<ReplySink>,
-) -> Result<Change, ApiError> {
-    let action = &with_plain_option_names(action.clone()).map_err(api_error)?;
-    let submission = repetition::submission(node, caller, action, &options).map_err(api_error)?;
+) -> Result<Change, FailedRequest> {
+    let action = &with_plain_option_names(action.clone())?;
+    let submission = repetition::submission(node, caller, action, &options)?;
     let agreement = Agreement::of(action, pools::PoolLimits::allow_unsafe_pools());
     let context = Context::new(node, out, submission, options, agreement);
     let result = tokio::select! {
@@ -78,7 +78,7 @@ pub(super) async fn perform(
     context.reply(action, result)
 }
 
-fn with_plain_option_names(mut action: Action) -> Result<Action, CatalogError> {
+fn with_plain_option_names(mut action: Action) -> Result<Action, Error> {
     if let Action::CreateVolume(CreateVolume { options, .. }) | Action::SetVolume(SetVolume { options, .. }) =
         &mut action
     {
@@ -88,7 +88,7 @@ fn with_plain_option_names(mut action: Action) -> Result<Action, CatalogError> {
 }
 
 /// Runs the handler of an action. `state` is the state before the change.
-async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Action) -> Result<(), CatalogError> {
+async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Action) -> Result<(), Error> {
     context.review_departures(&state, action).await?;
     match action {
         Action::CreatePool(request) => to_the_end(context, pool::create(Arc::clone(context), request.clone())).await,
@@ -116,7 +116,7 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
 }
 
 /// Runs `operation cancel`.
-async fn cancel(context: &Context, id: Id) -> Result<(), CatalogError> {
+async fn cancel(context: &Context, id: Id) -> Result<(), Error> {
     let plan = |edit: &mut Edit<'_>| {
         let record = request_record(edit.state, id.0)?;
         catalog::cancel_request(edit, record)?;
@@ -131,8 +131,8 @@ async fn cancel(context: &Context, id: Id) -> Result<(), CatalogError> {
 /// Runs a handler in a task that continues if the client disconnects. That of a dry run ends with its request.
 async fn to_the_end(
     context: &Context,
-    handler: impl Future<Output = Result<(), CatalogError>> + Send + 'static,
-) -> Result<(), CatalogError> {
+    handler: impl Future<Output = Result<(), Error>> + Send + 'static,
+) -> Result<(), Error> {
     let handler = Box::pin(handler);
     if context.options.dry_run {
         return handler.await;
@@ -141,7 +141,7 @@ async fn to_the_end(
 }
 
 /// Runs the check of `restore`.
-pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) -> Result<Change, ApiError> {
-    let warnings = users::prepare_restore(node, &check.resource, check.force).await.map_err(api_error)?;
+pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) -> Result<Change, Error> {
+    let warnings = users::prepare_restore(node, &check.resource, check.force).await?;
     Ok(build!(Change { warnings: warnings.into_iter().map(Into::into).collect() }))
 }

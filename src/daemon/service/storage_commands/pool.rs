@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use shimai_api::action::CreatePool;
 use shimai_api::{ErrorKind, Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Goal};
+use shimai_cluster::catalog::{self, Goal};
+use shimai_model::Error;
 
 use super::context::Context;
 use super::conversion::stored_pool_kind;
 use crate::storage::pools::{self, SetupAction, SetupRequest, SetupState};
 
-pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), CatalogError> {
+pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), Error> {
     let (manager, name, kind) = (context.manager().await?, &request.name, stored_pool_kind(request.kind));
     let (state, mut nodes) = (manager.consensus().latest(), request.nodes);
     if let Some(pool) = state.catalog().pools.get(name).filter(|_| context.options.if_not_exists) {
@@ -33,9 +34,7 @@ pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result
         }
     }
     if unprepared.is_empty() && !plan.changes_catalog {
-        return Err(CatalogError::new(format!("pool {name} already exists"))
-            .with_kind(ErrorKind::Exists)
-            .next("pool list"));
+        return Err(Error::new(format!("pool {name} already exists")).with_kind(ErrorKind::Exists).next("pool list"));
     }
     for node in &plan.nodes {
         pools::harms(&manager, name, plan.kind.clone(), node).await.into_iter().for_each(|it| context.warn(it));
@@ -67,7 +66,7 @@ pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result
     Ok(())
 }
 
-pub(super) async fn delete(context: Arc<Context>, name: String) -> Result<(), CatalogError> {
+pub(super) async fn delete(context: Arc<Context>, name: String) -> Result<(), Error> {
     let manager = context.manager().await?;
     let pool = context.commit(Goal::Saved, |edit| catalog::delete_pool(edit, &name)).await?;
     let nodes = catalog::pool_nodes(&manager.consensus().latest(), &pool);

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, Balance, CatalogError, Edit, Goal};
+use shimai_cluster::catalog::{self, Balance, Edit, Goal};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::places::{self, Place};
@@ -94,7 +95,7 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
 
 /// Returns whether the copies are uneven, and fails if none of them can move. It reviews the first move of each volume, and a dry
 /// run gets a note for it.
-async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &ClusterState) -> Result<bool, CatalogError> {
+async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &ClusterState) -> Result<bool, Error> {
     let mut balance = Balance::of(state);
     let mut moved = BTreeSet::new();
     loop {
@@ -125,6 +126,6 @@ async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &Clust
     }
 }
 
-fn warn_of_objections(context: &Context, objections: &[CatalogError]) {
+fn warn_of_objections(context: &Context, objections: &[Error]) {
     reasons(objections).for_each(|reason| context.warn(Warning::CopyStays { reason }));
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use shimai_api::action::RenameVolume;
 use shimai_api::{ErrorKind, Note};
-use shimai_cluster::catalog::{self, CatalogError, Edit, NodeOffers, Volume};
+use shimai_cluster::catalog::{self, Edit, NodeOffers, Volume};
+use shimai_model::Error;
 
 use super::volume::{Outcome, Run};
 use crate::storage::probe::{self, Needs};
@@ -55,7 +56,7 @@ impl Run<'_> {
         if deletes_backups && self.context.submission.received_by.is_some() {
             let message =
                 format!("a schedule of {name} deletes old backups, so only a command on a node can rename it");
-            return Err(CatalogError::of(ErrorKind::Denied, message).next("schedule list"));
+            return Err(Error::of(ErrorKind::Denied, message).next("schedule list"));
         }
         Ok(())
     }

@@ -9,9 +9,10 @@ use sha2::{Digest, Sha256};
 use shimai_api::action::{CreateVolume, DeleteSnapshot, Rollback, SnapshotName};
 use shimai_api::{Action, ChangeOptions, ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{
-    self, CatalogError, Goal, OperationKind, RequestKey, RequestRecord, SnapshotState, Submission, Target, Volume,
+    self, Goal, OperationKind, RequestKey, RequestRecord, SnapshotState, Submission, Target, Volume,
 };
 use shimai_cluster::state::ClusterState;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::{dispatch, wait_for_request};
@@ -26,7 +27,7 @@ pub(super) fn submission(
     caller: &Caller,
     action: &Action,
     options: &ChangeOptions,
-) -> Result<Submission, CatalogError> {
+) -> Result<Submission, Error> {
     let target = match action {
         Action::CreateVolume(_) | Action::ImportVolume(_) => Target::NewVolume,
         Action::CreateSnapshot(_) => Target::NewSnapshot,
@@ -41,7 +42,7 @@ pub(super) fn submission(
         _ => (action.volume(), None),
     };
     if options.volume_id.is_some() && volume.is_none() || options.snapshot_id.is_some() && snapshot.is_none() {
-        return Err(CatalogError::usage("an expected id needs a request on an existing volume or snapshot"));
+        return Err(Error::usage("an expected id needs a request on an existing volume or snapshot"));
     }
     let record = RequestRecord {
         command: action.command().into(),
@@ -89,7 +90,7 @@ fn digest(action: &Action, options: &ChangeOptions) -> String {
 }
 
 /// Runs the handler of an action, unless the request repeats another.
-pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<(), CatalogError> {
+pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<(), Error> {
     let Context { submission, options, .. } = &**context;
     let state = context.manager().await?.caught_up_state().await?;
     if let Some(earlier) = submission.repetition(state.catalog())? {
@@ -100,12 +101,12 @@ pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<
         result = dispatch(context, state, action).await;
     }
     let error = match result {
-        Err(error) if !context.is_admitted() && error.kind() != ErrorKind::OutcomeUnknown => error,
+        Err(error) if !context.is_admitted() && error.kind != ErrorKind::OutcomeUnknown => error,
         result => return context.recorded_result(result),
     };
     // A request with the same key may have been committed meanwhile.
     let state = context.manager().await?.consensus().latest();
-    match (submission.repetition(state.catalog())?, error.kind()) {
+    match (submission.repetition(state.catalog())?, error.kind) {
         (Some(earlier), _) => join(context, &state, earlier.record).await,
         (None, ErrorKind::Exists) if options.if_not_exists => {
             let record = accept_existing(context, &state, action, error)?;
@@ -138,7 +139,7 @@ fn deletes(action: &Action) -> bool {
 }
 
 /// Changes nothing, and ends like the earlier request if that is still running.
-pub(super) async fn join(context: &Context, state: &ClusterState, record: Option<u64>) -> Result<(), CatalogError> {
+pub(super) async fn join(context: &Context, state: &ClusterState, record: Option<u64>) -> Result<(), Error> {
     context.note(Note::Unchanged);
     let Some(id) = record else { return Ok(()) };
     context.join(id);
@@ -155,8 +156,8 @@ fn accept_existing(
     context: &Context,
     state: &ClusterState,
     action: &Action,
-    error: CatalogError,
-) -> Result<Option<u64>, CatalogError> {
+    error: Error,
+) -> Result<Option<u64>, Error> {
     let Some(name) = action.volume() else { return Ok(None) };
     let (volume, own) = (state.catalog().volume(name)?, &context.submission.record);
     let is_same =
@@ -196,13 +197,13 @@ fn accept_existing(
         .is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. } | OperationKind::DeleteData));
     if is_deleted || is_leaving || is_unfinished && running.is_none() {
         let message = format!("another command is changing {name}; try again when that has finished");
-        return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
+        return Err(Error::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
     }
     Ok(running)
 }
 
 /// The settings that a request gives, and that the volume does not have. A volume may have grown or moved since.
-fn differences(volume: &Volume, request: &CreateVolume) -> Result<Vec<String>, CatalogError> {
+fn differences(volume: &Volume, request: &CreateVolume) -> Result<Vec<String>, Error> {
     let mut configured = volume.clone();
     definition::apply_options(&mut configured, &Vec::from_iter(request.options.clone()))?;
     let differs = |wanted: &Option<String>, found: Option<&String>| {

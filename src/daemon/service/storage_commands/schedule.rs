@@ -5,10 +5,11 @@ use shimai_api::view::Job;
 use shimai_api::{ErrorKind, Note, Warning};
 use shimai_backup::Location;
 use shimai_backup::encryption::check_recipients;
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Schedule, ScheduleId, ScheduleSettings};
+use shimai_cluster::catalog::{self, Edit, Goal, Schedule, ScheduleId, ScheduleSettings};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::conversion::stored_job;
@@ -18,14 +19,14 @@ use crate::storage::backup_jobs::{listing, locations};
 use crate::storage::schedules::trial;
 
 /// Creates a schedule or changes the given settings. With `if-not-exists`, an existing one stays as it is.
-pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<(), CatalogError> {
+pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<(), Error> {
     let SetSchedule {
         volume, every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot, ..
     } = with_known_location(state, request)?;
     // These checks keep passwords and secret keys out of the cluster log.
     let location = directory.map(|it| Location::parse(it.as_ref())).transpose();
-    let directory = location.map_err(|error| CatalogError::usage(error.to_string()))?.map(|it| it.to_string());
-    check_recipients(&recipients).map_err(|error| CatalogError::usage(error.to_string()))?;
+    let directory = location.map_err(|error| Error::usage(error.to_string()))?.map(|it| it.to_string());
+    check_recipients(&recipients).map_err(|error| Error::usage(error.to_string()))?;
     let mut settings = ScheduleSettings {
         every_seconds,
         at,
@@ -73,11 +74,11 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
 }
 
 /// Returns the request with the directory and the keys that its `location` stands for.
-fn with_known_location(state: &ClusterState, request: &SetSchedule) -> Result<SetSchedule, CatalogError> {
+fn with_known_location(state: &ClusterState, request: &SetSchedule) -> Result<SetSchedule, Error> {
     let mut request = request.clone();
     if let Some(location) = &request.location {
         if request.directory.is_some() || !request.recipients.is_empty() {
-            return Err(CatalogError::usage("the field location takes the place of directory and recipients"));
+            return Err(Error::usage("the field location takes the place of directory and recipients"));
         }
         let known = locations::for_writing(state.catalog(), &request.volume, location)?;
         request.directory = Some(known.location);
@@ -87,7 +88,7 @@ fn with_known_location(state: &ClusterState, request: &SetSchedule) -> Result<Se
 }
 
 /// Whether the request moves a schedule with `keep` to a `location` in which it could delete nothing.
-async fn has_no_backups(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<bool, CatalogError> {
+async fn has_no_backups(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<bool, Error> {
     let old = state.catalog().volume(&request.volume)?.schedule(&id(request.job, request.name.as_deref()));
     let has_keep = request.keep.is_some() || old.is_some_and(|it| it.keep.is_some());
     let is_new = old.is_none_or(|it| it.directory != request.location);
@@ -102,7 +103,7 @@ async fn forecast_snapshots(
     context: &Context,
     state: &ClusterState,
     volumes: impl Iterator<Item = &String> + Send,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let manager = context.manager().await?;
     let forecast = Forecast::of(&manager, volumes).await;
     forecast.tell(context);
@@ -116,22 +117,17 @@ async fn forecast_snapshots(
 }
 
 /// A network caller can delete a volume, so it must not be able to delete the backups too.
-fn check_caller(
-    context: &Context,
-    old: Option<&Schedule>,
-    new: &Schedule,
-    has_no_backups: bool,
-) -> Result<(), CatalogError> {
+fn check_caller(context: &Context, old: Option<&Schedule>, new: &Schedule, has_no_backups: bool) -> Result<(), Error> {
     let is_restricted = context.submission.received_by.is_some() && new.directory.is_some();
     let has_new_location = old.is_none_or(|old| old.directory != new.directory);
     if is_restricted && has_new_location && new.keep.is_some() && !has_no_backups {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::Denied,
             "keep could delete earlier backups at this location; over HTTP, it needs all nodes online and a location without backups of the volume, so leave it out, or run the command on a node",
         ));
     }
     if is_restricted && old.is_some_and(|old| catalog::shortens_retention(old, new)) {
-        return Err(CatalogError::of(
+        return Err(Error::of(
             ErrorKind::Denied,
             "this change could delete backups sooner; over HTTP, only raise keep or multiply the interval, or else run the command on a node",
         ));
@@ -139,7 +135,7 @@ fn check_caller(
     Ok(())
 }
 
-pub(super) async fn delete(context: &Context, request: &DeleteSchedule) -> Result<(), CatalogError> {
+pub(super) async fn delete(context: &Context, request: &DeleteSchedule) -> Result<(), Error> {
     let (volume, id) = (request.volume.clone(), id(request.job, request.name.as_deref()));
     context.commit(Goal::Saved, |edit| catalog::remove_schedule(edit, &volume, &id)).await?;
     context.note(Note::ScheduleDeleted { volume, job: id.to_string() });

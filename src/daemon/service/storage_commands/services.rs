@@ -4,8 +4,9 @@ use std::path::Path;
 
 use shimai_api::action::SetVolume;
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::scheduler::effective;
+use shimai_model::Error;
 
 use super::volume::{Outcome, Run};
 use crate::storage::probe::{self, Needs};
@@ -24,7 +25,7 @@ pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Outcome {
     }
     match request.mount.as_deref() {
         None | Some("") if request.fs.is_some() || request.mkfs => {
-            Err(CatalogError::usage("--fs and --mkfs need --mount DIR"))
+            Err(Error::usage("--fs and --mkfs need --mount DIR"))
         }
         None => Ok(()),
         Some("") => catalog::plan_unmount(edit, name),

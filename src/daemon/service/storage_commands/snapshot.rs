@@ -2,14 +2,15 @@
 
 use shimai_api::Note;
 use shimai_api::action::{CreateSnapshot, DeleteSnapshot};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+use shimai_cluster::catalog::{self, Edit, Goal};
+use shimai_model::Error;
 
 use super::context::Context;
 use super::snapshot_costs::{Forecast, note_stored, warn_of_kept_space};
 use crate::storage::snapshots::{update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
-pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {
+pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), Error> {
     let CreateSnapshot { volume, snapshot: name, labels, with, .. } = request;
     if context.options.dry_run {
         Forecast::of(&context.manager().await?, std::iter::once(volume).chain(with)).await.tell(context);
@@ -28,7 +29,7 @@ pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Resul
     Ok(())
 }
 
-async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) -> Result<(), CatalogError> {
+async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) -> Result<(), Error> {
     let (state, snapshot) = wait_until_finished(&context.node, (volume, name, id), &context.out).await?;
     let manager = context.manager().await?;
     context.note(Note::SnapshotCreated { volume: volume.into(), snapshot: name.into() });
@@ -46,7 +47,7 @@ async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) 
 }
 
 /// Deletes a snapshot, and ends its exports. Its nodes free the disks afterwards.
-pub(super) async fn delete(context: &Context, request: &DeleteSnapshot) -> Result<(), CatalogError> {
+pub(super) async fn delete(context: &Context, request: &DeleteSnapshot) -> Result<(), Error> {
     let (manager, volume) = (context.manager().await?, &request.volume);
     warn_of_kept_space(context, &manager, volume, &request.snapshot).await;
     let snapshot =

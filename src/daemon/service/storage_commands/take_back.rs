@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use shimai_api::action::ReplaceDisk;
 use shimai_api::{ErrorKind, Note};
-use shimai_cluster::catalog::{self, Catalog, CatalogError, Disk, Edit, Goal};
+use shimai_cluster::catalog::{self, Catalog, Disk, Edit, Goal};
 use shimai_cluster::grants::LeaseTiming;
 use shimai_cluster::status::Timestamp;
 use shimai_control::{Request, Verb};
 use shimai_io::task::spawn_blocking;
+use shimai_model::Error;
 use shimai_pool_disks::FoundDisk;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +30,7 @@ impl Run<'_> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let current = before.catalog().volume(name)?.copies.get(node);
         if pool.is_some() {
-            return Err(CatalogError::usage("the old disk stays in its pool, so an undo takes no pool"));
+            return Err(Error::usage("the old disk stays in its pool, so an undo takes no pool"));
         }
         let cancel = |edit: &mut Edit<'_>| Ok(catalog::cancel_replacement(edit, name, node));
         if cancel(&mut Edit::new(before, Timestamp::default(), 0))? && self.context.commit(Goal::Saved, cancel).await? {
@@ -40,7 +41,7 @@ impl Run<'_> {
         }
         catalog::check_take_back(&self.manager.consensus().latest(), name, node)?;
         if node != self.context.node.name() {
-            return Err(CatalogError::usage(format!("only {node} can read its old disk; run this command there")));
+            return Err(Error::usage(format!("only {node} can read its old disk; run this command there")));
         }
         let path = self.swap_disks(node).await?;
         self.context.note(Note::DiskKept { path, node: node.clone() });
@@ -50,7 +51,7 @@ impl Run<'_> {
         let mut request = Request::new(Verb::Primary, Some(name));
         request.options.force = true;
         Box::pin(force(&self.context.node, &request, &Arc::new(ReplySink::discarding()))).await.map_err(|error| {
-            CatalogError::new(format!("{name} has its old disk again, but is not promoted: {error}"))
+            Error::new(format!("{name} has its old disk again, but is not promoted: {error}"))
                 .next(format!("primary --force {name}"))
         })?;
         let state = self.waiter.until_served().await?;
@@ -59,7 +60,7 @@ impl Run<'_> {
     }
 
     /// Makes the best replaced disk this node's copy, and returns its path.
-    async fn swap_disks(&self, node: &str) -> Result<String, CatalogError> {
+    async fn swap_disks(&self, node: &str) -> Result<String, Error> {
         let (name, own, state) = (self.waiter.name, Arc::clone(&self.context.node), self.manager.consensus().latest());
         let search = async move {
             // A removal may have begun.
@@ -69,7 +70,7 @@ impl Run<'_> {
             }
             (spawn_blocking(move || choose_disk(&own, state.catalog(), &name)).await, guards)
         };
-        let hung = |_| CatalogError::of(ErrorKind::Unavailable, "a pool does not respond").next("pool list");
+        let hung = |_| Error::of(ErrorKind::Unavailable, "a pool does not respond").next("pool list");
         let (chosen, _guards) = timeout(SEARCH_TIMEOUT, search).await.map_err(hung)?;
         let (disk, size) = chosen.map_err(|_| RequestError::Interrupted)??;
         // With another goal, `--no-wait` would end the command before the promotion.
@@ -79,7 +80,7 @@ impl Run<'_> {
 }
 
 /// Returns the consistent disk that was replaced last, and the size of its data. It blocks.
-fn choose_disk(node: &Node, catalog: &Catalog, name: &str) -> Result<(Disk, u64), CatalogError> {
+fn choose_disk(node: &Node, catalog: &Catalog, name: &str) -> Result<(Disk, u64), Error> {
     let consistent = |disk: &Disk| -> Result<Option<FoundDisk>, PoolError> {
         let pool = PoolStorage::open(node.state_dir(), catalog, disk.pool.as_deref().unwrap_or_default())?;
         Ok(pool
@@ -93,7 +94,7 @@ fn choose_disk(node: &Node, catalog: &Catalog, name: &str) -> Result<(Disk, u64)
     // A new disk that cannot be read stays as a former copy.
     if new.is_some_and(|copy| matches!(consistent(&copy.disk), Ok(Some(_)))) {
         let message = format!("the new disk of {name} on {own} is complete, and has later writes than the old one");
-        return Err(CatalogError::new(message).next(format!("why {name}")));
+        return Err(Error::new(message).next(format!("why {name}")));
     }
     let mut usable = Vec::new();
     for disk in replaced {
@@ -102,7 +103,7 @@ fn choose_disk(node: &Node, catalog: &Catalog, name: &str) -> Result<(Disk, u64)
     let best =
         usable.into_iter().max_by_key(|(_, it)| (it.description.as_ref().map(|it| it.grant_version), it.modified));
     best.map(|(disk, found)| (disk.clone(), found.size().unwrap_or(0))).ok_or_else(|| {
-        CatalogError::new(format!("the old disk of {name} on {own} is missing, unreadable or Inconsistent"))
+        Error::new(format!("the old disk of {name} on {own} is missing, unreadable or Inconsistent"))
             .next("pool scan PATH")
     })
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use shimai_api::action::{CreateVolume, DeleteVolume, SetVolume};
 use shimai_api::{Action, ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{
-    self, AwaitedRequest, CatalogError, Edit, Goal, ImportIntent, MountState, NewVolume, NodeOffers, Origin,
-    RestoreIntent, Source, Volume,
+    self, AwaitedRequest, Edit, Goal, ImportIntent, MountState, NewVolume, NodeOffers, Origin, RestoreIntent, Source,
+    Volume,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::conversion::{new_copy, new_volume};
@@ -24,7 +25,7 @@ use crate::storage::volumes::definition;
 use crate::storage::{adopt, schedules, users};
 
 /// The result of a handler. What it has done is in its context.
-pub(super) type Outcome = Result<(), CatalogError>;
+pub(super) type Outcome = Result<(), Error>;
 
 pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action: &Action) -> Outcome {
     let name = action.volume().unwrap_or_default();
@@ -52,7 +53,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::ConvertVolume(request) => run.convert(request.multi_copy).await?,
         Action::ImportVolume(request) => run.import(request).await?,
         Action::AdoptVolume(request) => run.adopt(request.pool.as_deref()).await?,
-        _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
+        _ => return Err(Error::of(ErrorKind::Unsupported, "this version does not support the request")),
     }
     warn_of_absent_copies(context, &manager.consensus().latest(), name);
     warn_of_ignored_options(context, &state, &manager.consensus().latest(), name);
@@ -80,7 +81,7 @@ fn check_is_not_in_files(manager: &Manager, state: &ClusterState, name: &str, ac
         return Ok(());
     }
     let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
-    Err(CatalogError::usage(message).next(format!("volume adopt {name}")))
+    Err(Error::usage(message).next(format!("volume adopt {name}")))
 }
 
 /// Refuses a mount or a handler that this daemon would not run.
@@ -92,8 +93,7 @@ fn check_needs_no_forbidden_program(action: &Action) -> Outcome {
     };
     let sets_handler = options.iter().any(|(name, value)| !value.is_empty() && definition::is_handler(name));
     if sets_handler || mount.as_ref().is_some_and(|directory| !directory.is_empty()) {
-        shimai_io::configured_programs::check()
-            .map_err(|error| CatalogError::of(ErrorKind::Denied, error.to_string()))?;
+        shimai_io::configured_programs::check().map_err(|error| Error::of(ErrorKind::Denied, error.to_string()))?;
     }
     Ok(())
 }
@@ -106,11 +106,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) async fn new(
-        context: &'a Context,
-        name: &'a str,
-        before: Arc<ClusterState>,
-    ) -> Result<Self, CatalogError> {
+    pub(super) async fn new(context: &'a Context, name: &'a str, before: Arc<ClusterState>) -> Result<Self, Error> {
         let waiter = Waiter { node: &context.node, out: &context.out, name, before };
         Ok(Self { context, manager: context.manager().await?, waiter })
     }
@@ -217,7 +213,7 @@ impl<'a> Run<'a> {
 
     async fn check_new_ext4_can_grow(&self, request: &NewVolume) -> Outcome {
         match probe::file_system_support(&self.manager, &self.online_candidates(request)).await.without_ext4_growth {
-            Some(node) => Err(CatalogError::new(format!(
+            Some(node) => Err(Error::new(format!(
                 "a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give it that capability, or omit --size or --mount"
             ))),
             None => Ok(()),
@@ -258,14 +254,14 @@ impl<'a> Run<'a> {
     }
 
     /// Fails if the Primary has the volume mounted, and could not grow its file system.
-    async fn check_file_system_can_grow(&self) -> Result<(), CatalogError> {
+    async fn check_file_system_can_grow(&self) -> Result<(), Error> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let service = catalog::mount_service(name);
         let is_mounted =
             catalog::holder(before, name).is_some_and(|it| catalog::has_reached(before, it, &service, "start"));
         let Some(mount) = before.catalog().volume(name)?.mount.as_ref().filter(|_| is_mounted) else { return Ok(()) };
         match self.primary_without_growth(before, mount).await {
-            Some(node) => Err(CatalogError::new(format!(
+            Some(node) => Err(Error::new(format!(
                 "cannot grow {name}: a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give \
                  it that capability, or run `shimai resource disable {service} --wait` and repeat `shimai volume grow`, which then names the other steps"
             ))),
@@ -293,7 +289,7 @@ impl<'a> Run<'a> {
                 let message = format!(
                     "cannot turn on the checksums of {name} during another operation; try again when that has finished"
                 );
-                return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
+                return Err(Error::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
             }
             definition::check(name, volume)?;
             catalog::forwarded_attachments::check_options(name, volume)?;
@@ -442,9 +438,7 @@ impl<'a> Run<'a> {
         let needs_new_disks = request.keep_snapshots && !before.catalog().volume(name)?.snapshots.is_empty();
         let offers = if needs_new_disks { self.offers_for_copies().await? } else { NodeOffers::new() };
         let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
-            true if keeps_disks => {
-                Err(CatalogError::usage("a delete keeps either the disks or the snapshots, not both"))
-            }
+            true if keeps_disks => Err(Error::usage("a delete keeps either the disks or the snapshots, not both")),
             true => catalog::plan_delete_data(edit, name, &offers),
             false => catalog::plan_delete(edit, name, keeps_disks),
         };
@@ -472,7 +466,7 @@ impl<'a> Run<'a> {
     }
 
     /// Refuses the command while the volume has users, or warns about them if it is forced.
-    pub(super) async fn check_users(&self, action: users::Action, is_forced: bool) -> Result<(), CatalogError> {
+    pub(super) async fn check_users(&self, action: users::Action, is_forced: bool) -> Result<(), Error> {
         for warning in users::check(self.waiter.node, self.waiter.name, action, is_forced).await? {
             self.context.warn(warning);
         }
@@ -484,12 +478,13 @@ impl<'a> Run<'a> {
         &self,
         edit: &mut Edit<'_>,
         is_forced: bool,
-        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, CatalogError>,
-    ) -> Result<T, CatalogError> {
+        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let name = self.waiter.name;
         if edit.volume(name)?.id != self.waiter.before.catalog().volume(name)?.id {
-            return Err(CatalogError::new(format!("the volume {name} was deleted in the meantime"))
-                .with_kind(ErrorKind::NotFound));
+            return Err(
+                Error::new(format!("the volume {name} was deleted in the meantime")).with_kind(ErrorKind::NotFound)
+            );
         }
         let planned = plan(edit)?;
         if let Some(operation) = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut()) {
@@ -499,7 +494,7 @@ impl<'a> Run<'a> {
     }
 
     /// Asks the nodes of the copies for the room in their pools. An adopted copy needs room in the volume's pool.
-    async fn offers_for_copies(&self) -> Result<NodeOffers, CatalogError> {
+    async fn offers_for_copies(&self) -> Result<NodeOffers, Error> {
         let volume = self.waiter.before.catalog().volume(self.waiter.name)?;
         let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone().or_else(|| Some(volume.pool.clone()));
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
@@ -510,8 +505,8 @@ impl<'a> Run<'a> {
         &self,
         goal: Goal,
         node: Option<&str>,
-        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
-    ) -> Result<(T, AwaitedRequest), CatalogError> {
+        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
+    ) -> Result<(T, AwaitedRequest), Error> {
         // Only the first commit of a request gets a record.
         let (name, gets_record) = (self.waiter.name, !self.context.is_admitted());
         let plan = |edit: &mut Edit<'_>| Ok((plan(edit)?, AwaitedRequest::new(edit, name, node, &goal)));
@@ -521,7 +516,7 @@ impl<'a> Run<'a> {
     }
 
     /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
-    pub(super) async fn finish(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn finish(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, Error> {
         crash_point("command:planned");
         let result = self.waiter.until_committed(request).await;
         if result.is_err() && self.manager.current_state().is_some() {

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use shimai_api::{ErrorKind, Id, Note};
 use shimai_cluster::catalog::{
-    self, Activity, AwaitedRequest, CatalogError, Goal, RequestRecord, Stage, Successor, Volume, enabled_services,
+    self, Activity, AwaitedRequest, Goal, RequestRecord, Stage, Successor, Volume, enabled_services,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::time::{Instant, timeout};
 
 use crate::host::membership;
@@ -49,11 +50,7 @@ pub(super) fn pending_removal(state: &ClusterState, volume: &str, node: &str) ->
 }
 
 /// Waits until a recorded request has succeeded or failed, and returns the state that shows it.
-pub(crate) async fn wait_for_request(
-    node: &Arc<Node>,
-    id: u64,
-    out: &ReplySink,
-) -> Result<Arc<ClusterState>, CatalogError> {
+pub(crate) async fn wait_for_request(node: &Arc<Node>, id: u64, out: &ReplySink) -> Result<Arc<ClusterState>, Error> {
     let before = membership::manager(node).await?.consensus().latest();
     let record = request_record(&before, id)?;
     let name = record.volume.as_deref().or(record.object.as_deref()).unwrap_or_default();
@@ -66,7 +63,7 @@ pub(crate) async fn wait_for_request(
 }
 
 /// `Ok(None)` means that the wait is over.
-type Check = Result<Option<Activity>, CatalogError>;
+type Check = Result<Option<Activity>, Error>;
 
 fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Check {
     Ok(Some(Activity::new(activity, nodes, is_unbounded)))
@@ -84,7 +81,7 @@ pub(super) struct Waiter<'a> {
 
 impl Waiter<'_> {
     /// Waits until the operation of a request is committed, or the request has failed.
-    pub(super) async fn until_committed(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_committed(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, Error> {
         self.until(|state| match request.commit_outcome(state) {
             Some(result) => result.map(|()| None),
             None => self.progress(state, &request.record),
@@ -93,7 +90,7 @@ impl Waiter<'_> {
     }
 
     /// Waits for the result of a request.
-    pub(super) async fn until_ended(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_ended(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, Error> {
         self.until(|state| match request.outcome(state) {
             Some(result) => result.map(|()| None),
             None => self.progress(state, &request.record),
@@ -102,7 +99,7 @@ impl Waiter<'_> {
     }
 
     /// Waits for the result of an evacuation, or until the leader reports that no volume can move.
-    pub(super) async fn until_evacuated(&self, id: u64) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_evacuated(&self, id: u64) -> Result<Arc<ClusterState>, Error> {
         self.until_done_by_leader(id, |why| {
             format!("the evacuation is delayed, and continues without this command: {why}")
         })
@@ -110,25 +107,21 @@ impl Waiter<'_> {
     }
 
     /// Waits for the result of `volume move-pool` or `volume rebalance`, or until the leader reports an obstacle.
-    pub(super) async fn until_rearranged(&self, id: u64) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_rearranged(&self, id: u64) -> Result<Arc<ClusterState>, Error> {
         self.until_done_by_leader(id, |why| format!("the move is delayed, and continues without this command: {why}"))
             .await
     }
 
-    async fn until_done_by_leader(
-        &self,
-        id: u64,
-        delayed: fn(&str) -> String,
-    ) -> Result<Arc<ClusterState>, CatalogError> {
+    async fn until_done_by_leader(&self, id: u64, delayed: fn(&str) -> String) -> Result<Arc<ClusterState>, Error> {
         let check = |state: &ClusterState| {
             let record = request_record(state, id)?;
             match (catalog::request_outcome(state, record), &record.obstacle) {
                 (Some(result), _) => result.map(|()| None),
-                (None, Some(error)) => Err(CatalogError::of(ErrorKind::Unfinished, delayed(error))),
+                (None, Some(error)) => Err(Error::of(ErrorKind::Unfinished, delayed(error))),
                 (None, None) => self.progress(state, record),
             }
         };
-        self.until(check).await.map_err(|error| match error.kind() {
+        self.until(check).await.map_err(|error| match error.kind {
             ErrorKind::Unfinished => error.next(format!("operation wait {}", Id(id))),
             _ => error,
         })
@@ -142,7 +135,7 @@ impl Waiter<'_> {
         Ok(Some(Activity::of_request(state, record)))
     }
 
-    fn check_actions(&self, state: &ClusterState, volume: &Volume, record: &RequestRecord) -> Result<(), CatalogError> {
+    fn check_actions(&self, state: &ClusterState, volume: &Volume, record: &RequestRecord) -> Result<(), Error> {
         let check_stop = || self.check_failures(state, volume, |_, operation| matches!(operation, "stop" | "demote"));
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
             // A failed stop undoes an operation that replaces the data, and on the Primary any that waits for that stop.
@@ -170,7 +163,7 @@ impl Waiter<'_> {
     }
 
     /// Waits until a volume that a committed change has stopped or moved is served again.
-    pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, Error> {
         self.until(|state| {
             let volume = state.catalog().volumes.get(self.name).ok_or_else(|| self.deleted())?;
             self.check_start(state, volume).map(|()| Activity::of_start(state, self.name, volume, false))
@@ -218,12 +211,12 @@ impl Waiter<'_> {
     }
 
     /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
-    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, Error> {
         self.until(|state| Ok(Activity::of_snapshot_transfer(state, self.name, old))).await
     }
 
     /// Waits until a node has stopped the volume and prepared its disk.
-    pub(super) async fn until_prepared(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_prepared(&self, node: &String) -> Result<Arc<ClusterState>, Error> {
         let name = self.name;
         self.until(|state| match state.catalog().volume(name)?.is_unprepared(node) {
             true => pending(format!("preparing the old disk of {name}"), [node], false),
@@ -233,7 +226,7 @@ impl Waiter<'_> {
     }
 
     /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
-    pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, Error> {
         let (name, start) = (self.name, Instant::now());
         let is_awaited = |node: &str| {
             let had_failed = catalog::has_lost_disk(&self.before, name, node);
@@ -256,7 +249,7 @@ impl Waiter<'_> {
     }
 
     /// Calls `check` after each change of the state, and returns the state that ends the wait.
-    async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, CatalogError> {
+    async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, Error> {
         let start = Instant::now();
         let (mut activity, mut activity_since, mut healthy_at, mut report_at) =
             (String::new(), start, start, start + PROGRESS_INTERVAL);
@@ -293,7 +286,7 @@ impl Waiter<'_> {
 
     /// Sends the progress of the slowest node to the client, and returns whether a node is copying data. The error is what
     /// currently prevents progress.
-    async fn report_progress(&self, manager: &Manager, pending: &Activity) -> Result<bool, CatalogError> {
+    async fn report_progress(&self, manager: &Manager, pending: &Activity) -> Result<bool, Error> {
         let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
         let mut percents = Vec::new();
         for node in &pending.nodes {
@@ -310,11 +303,11 @@ impl Waiter<'_> {
     }
 
     /// Fails if the volume, its file system or its address could not be started.
-    fn check_start(&self, state: &ClusterState, volume: &Volume) -> Result<(), CatalogError> {
+    fn check_start(&self, state: &ClusterState, volume: &Volume) -> Result<(), Error> {
         let name = self.name;
         self.check_failures(state, volume, |_, operation| matches!(operation, "start" | "promote"))?;
         if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
-            return Err(CatalogError::of(ErrorKind::Failed, failure.reason.clone()).next(format!("volume show {name}")));
+            return Err(Error::of(ErrorKind::Failed, failure.reason.clone()).next(format!("volume show {name}")));
         }
         Ok(())
     }
@@ -325,7 +318,7 @@ impl Waiter<'_> {
         state: &ClusterState,
         volume: &Volume,
         matters: impl Fn(&str, &str) -> bool,
-    ) -> Result<(), CatalogError> {
+    ) -> Result<(), Error> {
         for (node, status) in state.status.nodes.iter().filter(|(_, status)| status.is_member) {
             let known = self.before.status.nodes.get(node).map_or(&[][..], |status| &status.failures);
             let mut new =
@@ -336,26 +329,26 @@ impl Waiter<'_> {
                 let (operation, service) = (&failure.operation, &failure.service);
                 let reason = status.reasons.get(service).map_or("", String::as_str);
                 let message = format!("the change is saved, but {operation} of {service} failed on {node}: {reason}");
-                return Err(CatalogError::of(ErrorKind::Failed, message).next(format!("why {service}")));
+                return Err(Error::of(ErrorKind::Failed, message).next(format!("why {service}")));
             }
         }
         Ok(())
     }
 
-    fn unfinished(&self, why: &str) -> CatalogError {
+    fn unfinished(&self, why: &str) -> Error {
         let name = self.name;
         if name.is_empty() {
             let message = format!("the change is saved and continues, but has not finished: {why}");
-            return CatalogError::of(ErrorKind::Unfinished, message).next("operation list");
+            return Error::of(ErrorKind::Unfinished, message).next("operation list");
         }
-        CatalogError::of(
+        Error::of(
             ErrorKind::Unfinished,
             format!("the change of {name} is saved and continues, but has not finished: {why}"),
         )
         .next(format!("why {name}"))
     }
 
-    fn deleted(&self) -> CatalogError {
-        CatalogError::of(ErrorKind::Failed, format!("the volume {} was deleted in the meantime", self.name))
+    fn deleted(&self) -> Error {
+        Error::of(ErrorKind::Failed, format!("the volume {} was deleted in the meantime", self.name))
     }
 }

@@ -11,9 +11,11 @@ use shimai_api::{BackupQuery, ErrorKind, Id, build};
 use shimai_backup::Job;
 use shimai_backup::listing::{Entry, ON_DEMAND};
 use shimai_backup::named::Task;
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::catalog;
 use shimai_cluster::state::ClusterState;
 use shimai_manager::Manager;
+use shimai_model::Error;
+use shimai_model::lookup::Object;
 use tokio::time::timeout;
 
 use super::{Question, ask_each, locations, nodes};
@@ -34,7 +36,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 const ENTRIES_MAX: usize = 2000;
 
 /// Answers the request for the backups of a volume, which may have been deleted.
-pub(crate) async fn answer(node: &Node, query: BackupQuery) -> Result<BackupListView, CatalogError> {
+pub(crate) async fn answer(node: &Node, query: BackupQuery) -> Result<BackupListView, Error> {
     let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
     let name = &query.volume;
@@ -54,22 +56,20 @@ pub(crate) async fn find(
     manager: &Arc<Manager>,
     state: &ClusterState,
     request: &StartRestore,
-) -> Result<ListedBackup, CatalogError> {
+) -> Result<ListedBackup, Error> {
     let StartRestore { volume, node, .. } = request;
     catalog::check_name("volume", volume)?;
     let location = locations::for_reading(state.catalog(), volume, &request.location)?.location;
-    let asked = nodes(state).find(|it| *it == node).ok_or_else(|| {
-        CatalogError::of(ErrorKind::NotFound, format!("there is no node {node:?} in this cluster")).next("node list")
-    })?;
+    let asked = nodes(state).find(|it| *it == node).ok_or_else(|| Object::Node.unknown(node, nodes(state)))?;
     let BackupListView { items, problems, .. } = list_on(manager, state, vec![asked], volume, &location).await;
     if let Some(problem) = problems.into_iter().next() {
-        return Err(CatalogError::of(ErrorKind::Unavailable, problem));
+        return Err(Error::of(ErrorKind::Unavailable, problem));
     }
     let backup = items.into_iter().find(|it| it.path == request.backup).ok_or_else(|| {
         let message = format!("{node} finds no such backup of {volume} at {location}; list the backups again");
-        CatalogError::of(ErrorKind::NotFound, message)
+        Error::of(ErrorKind::NotFound, message)
     })?;
-    backup.problem.clone().map_or(Ok(backup), |problem| Err(CatalogError::new(problem)))
+    backup.problem.clone().map_or(Ok(backup), |problem| Err(Error::new(problem)))
 }
 
 /// Whether it is known that a schedule with `--keep` would find no earlier backups of the volume at the location.
@@ -78,7 +78,7 @@ pub(crate) async fn has_no_scheduled(
     state: &ClusterState,
     volume: &str,
     location: &str,
-) -> Result<bool, CatalogError> {
+) -> Result<bool, Error> {
     catalog::check_name("volume", volume)?;
     let found = list(manager, state, volume, location).await;
     let is_on_demand =
@@ -155,10 +155,10 @@ fn merge(replies: Vec<(String, Result<Vec<Entry>, AskError>)>, volume_id: Option
 }
 
 /// This node's reply to [`Question::List`]. It includes the volume's backups under its former names.
-pub(super) async fn list_here(node: &Node, volume: String, location: String) -> Result<Vec<Entry>, CatalogError> {
-    let _place = timeout(QUEUE_TIMEOUT, node.backup_jobs.listings.acquire()).await.map_err(|_| {
-        CatalogError::of(ErrorKind::Busy, "other listings of backups have not finished; try again later")
-    })?;
+pub(super) async fn list_here(node: &Node, volume: String, location: String) -> Result<Vec<Entry>, Error> {
+    let _place = timeout(QUEUE_TIMEOUT, node.backup_jobs.listings.acquire())
+        .await
+        .map_err(|_| Error::of(ErrorKind::Busy, "other listings of backups have not finished; try again later"))?;
     let mut entries = list_directory(node, &volume, &location).await?;
     let state = membership::manager(node).await?.consensus().latest();
     if let Some(record) = state.catalog().volumes.get(&volume) {
@@ -174,7 +174,7 @@ pub(super) async fn list_here(node: &Node, volume: String, location: String) -> 
     Ok(entries)
 }
 
-async fn list_directory(node: &Node, name: &str, location: &str) -> Result<Vec<Entry>, CatalogError> {
+async fn list_directory(node: &Node, name: &str, location: &str) -> Result<Vec<Entry>, Error> {
     let job = Job {
         resource: name.into(),
         directory: location.into(),
@@ -183,7 +183,7 @@ async fn list_directory(node: &Node, name: &str, location: &str) -> Result<Vec<E
         ..Job::default()
     };
     let finished = backups::take(node, &job, &ReplySink::discarding()).await;
-    Ok(finished.map_err(|error| CatalogError::new(error.to_string()))?.found)
+    Ok(finished.map_err(|error| Error::new(error.to_string()))?.found)
 }
 
 #[cfg(test)]

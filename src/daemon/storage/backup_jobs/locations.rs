@@ -6,7 +6,8 @@
 use shimai_api::view::BackupLocationView;
 use shimai_api::{ErrorKind, build};
 use shimai_backup::listing::ON_DEMAND;
-use shimai_cluster::catalog::{Catalog, CatalogError};
+use shimai_cluster::catalog::Catalog;
+use shimai_model::Error;
 
 /// The locations of the volume's schedules, that of its newest backup, and then those of all other schedules.
 pub(super) fn of_volume(catalog: &Catalog, name: &str) -> Vec<BackupLocationView> {
@@ -50,17 +51,17 @@ fn location_of(backup: &str) -> Option<&str> {
     Some(if location.is_empty() { "/" } else { location })
 }
 
-pub(super) fn for_reading(catalog: &Catalog, name: &str, location: &str) -> Result<BackupLocationView, CatalogError> {
+pub(super) fn for_reading(catalog: &Catalog, name: &str, location: &str) -> Result<BackupLocationView, Error> {
     of_volume(catalog, name).into_iter().find(|it| it.location == location).ok_or_else(unknown_location)
 }
 
-pub(crate) fn for_writing(catalog: &Catalog, name: &str, location: &str) -> Result<BackupLocationView, CatalogError> {
+pub(crate) fn for_writing(catalog: &Catalog, name: &str, location: &str) -> Result<BackupLocationView, Error> {
     Some(for_reading(catalog, name, location)?).filter(|it| it.is_writable).ok_or_else(unknown_location)
 }
 
 /// The message does not quote the location, because a URL may contain a password.
-fn unknown_location() -> CatalogError {
-    CatalogError::of(
+fn unknown_location() -> Error {
+    Error::of(
         ErrorKind::Denied,
         "no backup schedule has this location; to allow it, run `shimai schedule create VOLUME backup --every 1d --to LOCATION` on a node",
     )
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(locations, ["s3://vault/b", "/backups"]);
         assert!(for_writing(&catalog, "new", "/backups").is_ok());
         for other in ["", "/", "/backups/a", "/backups/../etc", "/backups2", "s3://vault", "s3://other/b"] {
-            assert_eq!(for_reading(&catalog, "a", other).unwrap_err().kind(), ErrorKind::Denied, "{other}");
+            assert_eq!(for_reading(&catalog, "a", other).unwrap_err().kind, ErrorKind::Denied, "{other}");
         }
     }
 

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use shimai_api::view::{BackupJobView, BackupJobsView, OperationState};
 use shimai_api::{ErrorKind, build};
 use shimai_backup::Job;
-use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::timeline::StorageKind;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_control::Response;
@@ -31,6 +31,7 @@ use shimai_io::task::{boxed, spawn};
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
+use shimai_model::Error;
 use shimai_model::text::single_line;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -122,17 +123,17 @@ fn is_running(job: &BackupJobView) -> bool {
 }
 
 /// Refuses `new` while one of `jobs` works on its volume.
-pub(crate) fn check_is_idle(jobs: &[BackupJobView], new: &BackupJobView) -> Result<(), CatalogError> {
+pub(crate) fn check_is_idle(jobs: &[BackupJobView], new: &BackupJobView) -> Result<(), Error> {
     let name = subject(new);
     let Some(BackupJobView { node, .. }) = jobs.iter().find(|it| is_running(it) && subject(it) == name) else {
         return Ok(());
     };
     let message = format!("{node} is running a backup or a restore of {name}; try again when that has finished");
-    Err(CatalogError::of(ErrorKind::Busy, message))
+    Err(Error::of(ErrorKind::Busy, message))
 }
 
 /// Answers the request for the locations and the jobs of a volume, which may have been deleted.
-pub(crate) async fn view(node: &Node, volume: &str) -> Result<BackupJobsView, CatalogError> {
+pub(crate) async fn view(node: &Node, volume: &str) -> Result<BackupJobsView, Error> {
     catalog::check_name("volume", volume)?;
     let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
@@ -149,16 +150,16 @@ pub(crate) async fn of_volume(manager: &Arc<Manager>, state: &ClusterState, volu
     jobs
 }
 
-pub(crate) async fn start_on_its_node(manager: &Manager, start: Start) -> Result<BackupJobView, CatalogError> {
+pub(crate) async fn start_on_its_node(manager: &Manager, start: Start) -> Result<BackupJobView, Error> {
     let node = start.job.node.clone();
     member_calls::ask_on_topic(manager, &node, TOPIC, &Question::Start(start), START_TIMEOUT).await.map_err(|error| {
         match error {
             AskError::Refused(refusal) => refusal,
             AskError::NoReply(why) => {
                 let message = format!("the command was forwarded to {node}, and its outcome is unknown: {why}");
-                CatalogError::of(ErrorKind::OutcomeUnknown, message).next("timeline")
+                Error::of(ErrorKind::OutcomeUnknown, message).next("timeline")
             }
-            error => CatalogError::of(error.kind(), error.to_string()),
+            error => Error::of(error.kind(), error.to_string()),
         }
     })
 }
@@ -201,7 +202,7 @@ pub(crate) async fn serve_call(node: &Arc<Node>, question: Question, call: Membe
     }
 }
 
-async fn start_here(node: &Arc<Node>, mut start: Start) -> Result<BackupJobView, CatalogError> {
+async fn start_here(node: &Arc<Node>, mut start: Start) -> Result<BackupJobView, Error> {
     start.job.started = clock::time_of_day().as_secs();
     let (sender, mut job) = watch::channel(start.job.clone());
     register(node, job.clone())?;
@@ -210,14 +211,14 @@ async fn start_here(node: &Arc<Node>, mut start: Start) -> Result<BackupJobView,
     Ok(job.current())
 }
 
-fn register(node: &Node, new: watch::Receiver<BackupJobView>) -> Result<(), CatalogError> {
+fn register(node: &Node, new: watch::Receiver<BackupJobView>) -> Result<(), Error> {
     let mut all = node.backup_jobs.lock();
     let running = Vec::from_iter(all.iter().map(Watched::current).filter(is_running));
     check_is_idle(&running, &new.current())?;
     if running.len() >= RUNNING_MAX {
         let name = node.name();
         let message = format!("{name} is running {RUNNING_MAX} backups and restores; try again when one has finished");
-        return Err(CatalogError::of(ErrorKind::Busy, message));
+        return Err(Error::of(ErrorKind::Busy, message));
     }
     let surplus = (all.len() + 1).saturating_sub(KEPT_MAX);
     all.extract_if(.., |it| !is_running(&it.current())).take(surplus).for_each(drop);
@@ -241,7 +242,7 @@ async fn run(node: Arc<Node>, start: Start, reporter: Reporter) {
     });
 }
 
-async fn back_up(node: &Node, start: Start, reporter: &Reporter) -> Result<(), CatalogError> {
+async fn back_up(node: &Node, start: Start, reporter: &Reporter) -> Result<(), Error> {
     let Start { job: BackupJobView { volume, path, .. }, recipients } = start;
     let job = Job { resource: volume, directory: path.into(), recipients, waits: true, ..Job::default() };
     let (sender, mut responses) = mpsc::channel(LINES_MAX);
@@ -269,7 +270,7 @@ async fn back_up(node: &Node, start: Start, reporter: &Reporter) -> Result<(), C
         // The backup does not depend on its event.
         let _ = manager.update_catalog(add_event).await;
     }
-    result.map(drop).map_err(|error| CatalogError::new(error.to_string()))
+    result.map(drop).map_err(|error| Error::new(error.to_string()))
 }
 
 #[cfg(test)]
@@ -285,6 +286,6 @@ mod tests {
         assert!(
             check_is_idle(&[job(None, OperationState::Failed), job(Some("x"), OperationState::Running)], &new).is_ok()
         );
-        assert_eq!(check_is_idle(std::slice::from_ref(&new), &new).unwrap_err().kind(), ErrorKind::Busy);
+        assert_eq!(check_is_idle(std::slice::from_ref(&new), &new).unwrap_err().kind, ErrorKind::Busy);
     }
 }

@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use shimai_api::view::BackupJobView;
 use shimai_backup::Output;
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::catalog;
 use shimai_cluster::commands::ClusterCommand;
 use shimai_manager::Progress;
+use shimai_model::Error;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::Command;
 
@@ -24,7 +25,7 @@ use crate::storage::node::Node;
 /// The name of the child process. Under this name, the program runs its arguments as a command of `shimai`.
 pub const RESTORE_WORKER: &str = "shimai-restore";
 
-pub(super) async fn run(node: &Node, job: &BackupJobView, reporter: &Reporter) -> Result<(), CatalogError> {
+pub(super) async fn run(node: &Node, job: &BackupJobView, reporter: &Reporter) -> Result<(), Error> {
     let BackupJobView { volume, path, caller, .. } = job;
     if let Some(name) = &job.new_volume {
         return run_command(node, &["volume", "create", name, "--from-backup", path, "--no-mount"], reporter).await;
@@ -52,7 +53,7 @@ pub(super) async fn run(node: &Node, job: &BackupJobView, reporter: &Reporter) -
         }
         Err(why) => {
             restored.unwrap_or_else(|error| reporter.say(error.to_string()));
-            Err(CatalogError::new(format!("the services stay disabled; run `shimai resource enable {names}`: {why}")))
+            Err(Error::new(format!("the services stay disabled; run `shimai resource enable {names}`: {why}")))
         }
     }
 }
@@ -62,24 +63,20 @@ async fn change_services(
     caller: &str,
     command: &[&str],
     services: &BTreeSet<String>,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let command = ClusterCommand::parse(command.iter().copied().chain(services.iter().map(String::as_str)));
     let manager = membership::manager(node).await?;
     let progress: Progress = Arc::new(drop);
-    manager
-        .execute(&command, caller, &progress)
-        .await
-        .map(drop)
-        .map_err(|failure| CatalogError::new(failure.to_string()))
+    manager.execute(&command, caller, &progress).await.map(drop)
 }
 
-async fn run_command(node: &Node, arguments: &[&str], reporter: &Reporter) -> Result<(), CatalogError> {
+async fn run_command(node: &Node, arguments: &[&str], reporter: &Reporter) -> Result<(), Error> {
     match run_child(node, arguments, reporter).await {
         Ok(status) if status.success() => Ok(()),
         // The child has reported the cause.
-        Ok(status) if status.code().is_some() => Err(CatalogError::new("the restore has failed")),
-        Ok(status) => Err(CatalogError::new(format!("the process for the restore has ended unexpectedly: {status}"))),
-        Err(error) => Err(CatalogError::new(format!("cannot run the process for the restore: {error}"))),
+        Ok(status) if status.code().is_some() => Err(Error::new("the restore has failed")),
+        Ok(status) => Err(Error::new(format!("the process for the restore has ended unexpectedly: {status}"))),
+        Err(error) => Err(Error::new(format!("cannot run the process for the restore: {error}"))),
     }
 }
 

@@ -7,8 +7,8 @@ use shimai_api::action::SnapshotName;
 use shimai_backup::encryption::check_recipients;
 use shimai_backup::named::Task;
 use shimai_backup::{Job, Location, key_file};
-use shimai_cluster::catalog::CatalogError;
 use shimai_io::task::spawn_blocking;
+use shimai_model::Error;
 
 use crate::host::error::RequestError;
 
@@ -27,12 +27,12 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) async fn load(name: &str) -> Result<Self, CatalogError> {
+    pub(super) async fn load(name: &str) -> Result<Self, Error> {
         let parent = PathBuf::from(std::env::var_os(DIRECTORY_VARIABLE).unwrap_or_else(|| DIRECTORY_DEFAULT.into()));
         let directory = parent.join(checked(name)?);
         let read = spawn_blocking(move || Self::read(directory)).await.map_err(|_| RequestError::Interrupted)?;
         read.map_err(|why| {
-            CatalogError::usage(format!(
+            Error::usage(format!(
                 "cannot use the backup target {name}; check its name, its settings and its credentials: {why:#}"
             ))
         })
@@ -56,7 +56,7 @@ impl Target {
     }
 
     /// The job for a task on one backup, or on all.
-    pub(super) fn job(&self, task: Task, backup: Option<&SnapshotName>) -> Result<Job, CatalogError> {
+    pub(super) fn job(&self, task: Task, backup: Option<&SnapshotName>) -> Result<Job, Error> {
         Ok(Job {
             resource: backup.map_or(Ok(""), |it| checked(&it.volume))?.into(),
             snapshot: backup.map(|it| it.snapshot.clone()),
@@ -70,11 +70,9 @@ impl Target {
 }
 
 /// Refuses a name that is not one component of a path.
-fn checked(name: &str) -> Result<&str, CatalogError> {
+fn checked(name: &str) -> Result<&str, Error> {
     match !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it)) {
         true => Ok(name),
-        false => {
-            Err(CatalogError::usage("the names of a backup target and its volumes have only letters, digits, - and _"))
-        }
+        false => Err(Error::usage("the names of a backup target and its volumes have only letters, digits, - and _")),
     }
 }

@@ -9,11 +9,11 @@ use shimai_api::action::SnapshotName;
 use shimai_api::backup_target::Transfer;
 use shimai_api::build;
 use shimai_backup::named::{NewVolume, Task};
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -63,7 +63,7 @@ impl member_calls::Call for Question {
     type Reply = Option<Transfer>;
 }
 
-type Progress = Result<Transfer, CatalogError>;
+type Progress = Result<Transfer, Error>;
 type Attempts = Vec<(Subject, watch::Receiver<Progress>)>;
 
 /// The attempts of this node that run, or whose end has not been reported.
@@ -93,7 +93,7 @@ fn has_ended(progress: &Progress) -> bool {
     !progress.as_ref().is_ok_and(|it| !it.is_complete)
 }
 
-pub(crate) async fn serve(node: &Arc<Node>, question: Question) -> Result<Option<Transfer>, CatalogError> {
+pub(crate) async fn serve(node: &Arc<Node>, question: Question) -> Result<Option<Transfer>, Error> {
     if let Some(delay) = question.start_after {
         start(node, question.subject, delay);
         return Ok(Some(Transfer::default()));
@@ -122,7 +122,7 @@ fn start(node: &Arc<Node>, subject: Subject, delay: Duration) {
     });
 }
 
-async fn run(node: &Node, subject: &Subject, progress: &watch::Sender<Progress>) -> Result<(), CatalogError> {
+async fn run(node: &Node, subject: &Subject, progress: &watch::Sender<Progress>) -> Result<(), Error> {
     let manager = membership::manager(node).await?;
     manager.caught_up_state().await?;
     let mut states = manager.consensus().state();
@@ -147,7 +147,7 @@ async fn run(node: &Node, subject: &Subject, progress: &watch::Sender<Progress>)
     }
 }
 
-async fn copy(node: &Node, subject: &Subject, out: ReplySink) -> Result<(), CatalogError> {
+async fn copy(node: &Node, subject: &Subject, out: ReplySink) -> Result<(), Error> {
     let transfers = &node.backup_transfers;
     let _turn = transfers.volume_turns.take(&format!("{}/{}", subject.target, subject.volume)).await;
     let _place = if subject.is_restore { &transfers.restores } else { &transfers.uploads }.acquire().await;
@@ -157,5 +157,5 @@ async fn copy(node: &Node, subject: &Subject, out: ReplySink) -> Result<(), Cata
         false => Task::Upload,
     };
     let finished = backups::take(node, &target.job(task, Some(&subject.backup))?, &out).await;
-    finished.map(drop).map_err(|error| CatalogError::new(error.to_string()))
+    finished.map(drop).map_err(|error| Error::new(error.to_string()))
 }

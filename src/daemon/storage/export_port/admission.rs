@@ -6,9 +6,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use shimai_cluster::catalog::{self, CatalogError, Edit, NewSession, SessionRefusal, Volume};
+use shimai_cluster::catalog::{self, Edit, NewSession, SessionRefusal, Volume};
 use shimai_engine::{ClientRegistry, ExportConnection, SessionGuard};
 use shimai_io::task::spawn;
+use shimai_model::Error;
 use tokio::time::timeout;
 use x509_parser::time::ASN1Time;
 
@@ -28,7 +29,7 @@ pub(crate) enum AdmissionError {
     #[error(transparent)]
     Session(#[from] SessionRefusal),
     #[error("cannot record the new writer in the cluster log: {0}")]
-    Log(#[from] CatalogError),
+    Log(#[from] Error),
     #[error("the volume is stopping on this node; try again")]
     Stopping,
 }

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shimai_cluster::catalog::{CatalogError, Disk};
+use shimai_cluster::catalog::Disk;
 use shimai_control::split_brain::size;
 use shimai_io::files::ReadError;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_pool_disks::lvm::LvmError;
 
@@ -126,7 +127,7 @@ impl PoolError {
     }
 }
 
-impl From<PoolError> for CatalogError {
+impl From<PoolError> for Error {
     fn from(error: PoolError) -> Self {
         Self::new(error.to_string()).with_kind(error.kind())
     }

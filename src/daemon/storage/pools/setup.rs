@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{self, CatalogError, PoolKind};
+use shimai_cluster::catalog::{self, PoolKind};
 use shimai_io::device_stack;
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use super::risks::Risk;
 use super::{Backend, PoolError, PoolStorage};
@@ -71,15 +72,10 @@ impl SetupRequest {
         Ok(if is_ready { SetupState::Ready } else { SetupState::NotSetUp })
     }
 
-    pub(crate) async fn send(
-        &self,
-        manager: &Manager,
-        node: &str,
-        action: SetupAction,
-    ) -> Result<SetupState, CatalogError> {
+    pub(crate) async fn send(&self, manager: &Manager, node: &str, action: SetupAction) -> Result<SetupState, Error> {
         let reply = member_calls::ask(manager, node, &Self { action, ..self.clone() }, CALL_TIMEOUT).await;
         reply.map_err(|why| {
-            CatalogError::new(format!("cannot create pool {} on {node}: {why}", self.pool)).with_kind(why.kind())
+            Error::new(format!("cannot create pool {} on {node}: {why}", self.pool)).with_kind(why.kind())
         })
     }
 

@@ -5,10 +5,10 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::files;
 use shimai_io::task::spawn_blocking;
+use shimai_model::Error;
 use shimai_model::text::single_line;
 use shimai_replica::event::Command;
 
@@ -24,7 +24,7 @@ fn path(node: &Node, name: &str) -> PathBuf {
 pub(super) async fn begin(node: &Node, name: &str, backup: &str) -> Result<(), RequestError> {
     let running = node.require(name)?;
     if running.is_multi_copy() {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "the copies of {name} cannot record an interrupted restore while a .res file defines it; run `shimai volume adopt {name}` first"
         ))
         .into());

@@ -13,12 +13,13 @@ pub(crate) mod undo;
 
 use std::sync::Arc;
 
-use shimai_cluster::catalog::{self, CatalogError, Edit, ImportIntent};
+use shimai_cluster::catalog::{self, Edit, ImportIntent};
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_control::backup_record::{BackupSummary, Step, StepReply};
 use shimai_io::date::date;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::ids::CheckpointId;
 
 pub(crate) use self::description::send_identity;
@@ -32,7 +33,7 @@ use crate::storage::{probe, snapshots};
 
 /// Performs the `DaemonRequest` in `json` for the resource `name`.
 pub(crate) async fn perform(node: &Arc<Node>, name: &str, json: &str, out: &ReplySink) -> Result<(), RequestError> {
-    let request = serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))?;
+    let request = serde_json::from_str(json).map_err(|error| Error::usage(error.to_string()))?;
     requests::perform(node, name, request, out).await
 }
 
@@ -62,9 +63,9 @@ fn has_writer(node: &Node, name: &str) -> bool {
     clients::registry(node, name).is_some_and(|registry| registry.has_exclusive_client())
 }
 
-async fn register_backup(node: &Node, name: &str, series: Option<u64>, checkpoint: u64) -> Result<(), CatalogError> {
+async fn register_backup(node: &Node, name: &str, series: Option<u64>, checkpoint: u64) -> Result<(), Error> {
     let manager = membership::manager(node).await?;
-    manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    manager.current_state().ok_or_else(|| Error::new("this node has no quorum"))?;
     let register = |edit: &mut Edit<'_>| match series {
         Some(series) => catalog::register_backup_in_series(edit, name, series, checkpoint),
         None => catalog::register_backup(edit, name, checkpoint),
@@ -72,9 +73,9 @@ async fn register_backup(node: &Node, name: &str, series: Option<u64>, checkpoin
     manager.update_catalog(register).await
 }
 
-async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), CatalogError> {
+async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), Error> {
     let manager = membership::manager(node).await?;
-    manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    manager.current_state().ok_or_else(|| Error::new("this node has no quorum"))?;
     let Some(id) = backup.volume_id else { return Ok(()) };
     let record = |edit: &mut Edit<'_>| {
         catalog::record_backup(edit, id, backup.checkpoint, node.name(), &backup.location);
@@ -84,16 +85,16 @@ async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), Catalo
 }
 
 /// Reads the schedule after catching up with the leader, because the operator may have changed it on another member.
-async fn confirm_keep(node: &Node, name: &str, location: &str, keep: u32) -> Result<(), CatalogError> {
+async fn confirm_keep(node: &Node, name: &str, location: &str, keep: u32) -> Result<(), Error> {
     let state = membership::manager(node).await?.caught_up_state().await?;
     let mut schedules = state.catalog().volume(name)?.all_schedules();
     if schedules.any(|(_, it)| it.directory.as_deref() == Some(location) && it.keep.is_some_and(|now| now <= keep)) {
         return Ok(());
     }
-    Err(CatalogError::new("the schedule was changed or deleted during the backup"))
+    Err(Error::new("the schedule was changed or deleted during the backup"))
 }
 
-async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut StepReply) -> Result<(), CatalogError> {
+async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut StepReply) -> Result<(), Error> {
     let Some(manager) = node.try_manager() else { return Ok(()) };
     let state = manager.consensus().latest();
     if let Some(newer) =
@@ -102,11 +103,11 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
         let [own_date, newer_date] = [backup.checkpoint, newer.checkpoint].map(|id| date(CheckpointId(id).made()));
         let (own, writer, newer) = (&backup.location, &newer.node, &newer.location);
         if own == newer {
-            return Err(CatalogError::new(format!(
+            return Err(Error::new(format!(
                 "{own} is of {own_date}, but {writer} wrote a newer backup to that path on {newer_date}, so it is on another disk or node; restore from there, or choose this one by its path"
             )));
         }
-        return Err(CatalogError::new(format!(
+        return Err(Error::new(format!(
             "the latest backup here is of {own_date}, but {writer} wrote a newer one on {newer_date} to {newer}; restore that one, or choose the older one by its path {own}"
         )));
     }
@@ -140,14 +141,14 @@ async fn begin(
 ) -> Result<Option<u64>, RequestError> {
     node.require(name)?;
     if has_writer(node, name) {
-        return Err(CatalogError::new(format!("{name} is being restored; try again when that has finished")).into());
+        return Err(Error::new(format!("{name} is being restored; try again when that has finished")).into());
     }
     if let Some(manager) = manager_of(node, name) {
         let begin = |edit: &mut Edit<'_>| {
             let volume = edit.catalog.volume(name)?;
             let is_new = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
             if backup.new_volume.is_some_and(|id| id != volume.id || !is_new) {
-                return Err(CatalogError::new(format!("{name} was restored or replaced in the meantime")));
+                return Err(Error::new(format!("{name} was restored or replaced in the meantime")));
             }
             let id = catalog::begin_restore(edit, name, node.name(), &backup.location)?;
             catalog::record_restore_kind(edit, name, import.clone());
@@ -161,7 +162,7 @@ async fn begin(
 }
 
 /// Returns the name of the snapshot with the replaced data, which an earlier attempt may have taken.
-async fn save(node: &Node, name: &str, id: u64, takes_snapshot: bool) -> Result<Option<String>, CatalogError> {
+async fn save(node: &Node, name: &str, id: u64, takes_snapshot: bool) -> Result<Option<String>, Error> {
     if takes_snapshot {
         let request = |edit: &mut Edit<'_>| catalog::request_restore_snapshot(edit, name, id);
         let requested = membership::manager(node).await?.update_catalog(request).await?;
@@ -199,11 +200,11 @@ async fn finish(node: &Node, name: &str, id: Option<u64>, backup: &BackupSummary
 /// Accepts the data that an interrupted restore has left in a resource outside the catalog.
 async fn abandon(node: &Node, name: &str) -> Result<(), RequestError> {
     if has_writer(node, name) {
-        return Err(CatalogError::new(format!("{name} is being restored; try again when that has finished")).into());
+        return Err(Error::new(format!("{name} is being restored; try again when that has finished")).into());
     }
     let state = node.try_manager().map(|manager| manager.consensus().latest());
     if state.is_some_and(|state| state.catalog().volumes.get(name).is_some_and(|volume| volume.restore.is_some())) {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "{name} is a volume of the cluster; repeat its restore, roll it back, or clone a new snapshot of it"
         ))
         .into());

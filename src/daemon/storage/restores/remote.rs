@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_backup::requests::{PrimaryRequest, RelayReply};
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::catalog;
 use shimai_cluster::state::timeline::StorageKind;
 use shimai_io::random::random_u64;
 use shimai_io::task::{boxed, spawn};
@@ -21,6 +21,7 @@ use shimai_io::tcp::{self, StreamOptions};
 use shimai_io::unix;
 use shimai_manager::Manager;
 use shimai_manager::consensus::IncomingStream;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{UnixListener, UnixStream};
@@ -97,11 +98,11 @@ pub(super) async fn open_relay(node: &Arc<Node>, name: &str, out: &ReplySink) ->
 }
 
 /// Returns the Primary and a new socket, unless the restore needs no relay.
-fn prepare_relay(node: &Node, name: &str) -> Result<Option<(String, RelaySocket)>, CatalogError> {
+fn prepare_relay(node: &Node, name: &str) -> Result<Option<(String, RelaySocket)>, Error> {
     let Some(manager) = manager_of(node, name) else { return Ok(None) };
-    let state = manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    let state = manager.current_state().ok_or_else(|| Error::new("this node has no quorum"))?;
     let primary = catalog::holder(&state, name).filter(|it| catalog::is_online(&state, it));
-    let primary = primary.ok_or_else(|| CatalogError::new(format!("{name} has no Primary")))?;
+    let primary = primary.ok_or_else(|| Error::new(format!("{name} has no Primary")))?;
     if primary == node.name() {
         return Ok(None);
     }
@@ -150,11 +151,11 @@ async fn serve_stream(node: Arc<Node>, incoming: IncomingStream) -> io::Result<(
     copy_bytes(stream, server).await
 }
 
-fn check_is_primary(node: &Node, name: &str) -> Result<(), CatalogError> {
+fn check_is_primary(node: &Node, name: &str) -> Result<(), Error> {
     let own = node.name();
     match manager_of(node, name) {
         Some(manager) if catalog::holder(&manager.consensus().latest(), name) == Some(own) => Ok(()),
-        _ => Err(CatalogError::of(ErrorKind::Conflict, format!("{own} is no longer the Primary of {name}"))),
+        _ => Err(Error::of(ErrorKind::Conflict, format!("{own} is no longer the Primary of {name}"))),
     }
 }
 
@@ -168,8 +169,8 @@ pub(super) async fn forward(
 ) -> Result<(), RequestError> {
     let job = Job::Restore { volume: name.to_owned(), request };
     let failure = match forward::relay(node, name, primary, job, out, None).await? {
-        Some(last) => last.complaint().map(CatalogError::new),
-        None => Some(CatalogError::of(
+        Some(last) => last.complaint().map(Error::new),
+        None => Some(Error::of(
             ErrorKind::Unsupported,
             format!(
                 "the Primary of {name} is {primary}, whose release accepts no restore from another node; run the command there"

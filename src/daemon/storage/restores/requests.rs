@@ -7,11 +7,12 @@ use shimai_backup::former_names::FormerNames;
 use shimai_backup::requests::{
     DaemonRequest, Registrations, RestoreCommand, RestoreProgress, RestoredFrom, ThinDirectory,
 };
-use shimai_cluster::catalog::{self, CatalogError, Edit, PoolKind, RestoreStage, SourceBackup};
+use shimai_cluster::catalog::{self, Edit, PoolKind, RestoreStage, SourceBackup};
 use shimai_control::Response;
 use shimai_io::random::random_u64;
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_model::Error;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -90,7 +91,7 @@ async fn restore_progress(node: &Node, name: &str) -> RestoreProgress {
     progress
 }
 
-async fn end_restore(node: &Node, name: &str) -> Result<(), CatalogError> {
+async fn end_restore(node: &Node, name: &str) -> Result<(), Error> {
     let end = |edit: &mut Edit<'_>| {
         catalog::end_restore_intent(edit, name);
         Ok(())
@@ -98,7 +99,7 @@ async fn end_restore(node: &Node, name: &str) -> Result<(), CatalogError> {
     membership::manager(node).await?.update_catalog(end).await
 }
 
-async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<(), CatalogError> {
+async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<(), Error> {
     let Some(manager) = manager_of(node, name) else { return Ok(()) };
     let RestoredFrom { volume_id, checkpoint, history } = source;
     let record = |edit: &mut Edit<'_>| {
@@ -108,7 +109,7 @@ async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<
     manager.update_catalog(record).await
 }
 
-async fn adopt_backups(node: &Node, name: &str) -> Result<(), CatalogError> {
+async fn adopt_backups(node: &Node, name: &str) -> Result<(), Error> {
     membership::manager(node).await?.update_catalog(|edit: &mut Edit<'_>| catalog::adopt_backups(edit, name)).await
 }
 
@@ -143,7 +144,7 @@ fn thin_directories(node: &Node) -> Vec<ThinDirectory> {
 async fn allowance(node: &Arc<Node>, pool: String) -> Result<u64, RequestError> {
     let node = Arc::clone(node);
     let measured = spawn_blocking(move || pools::measure(&node, &pool)).await.map_err(|_| RequestError::Interrupted)?;
-    let usage = measured.map_err(CatalogError::from)?;
+    let usage = measured.map_err(Error::from)?;
     Ok(usage.bulk_room().map_or(u64::MAX, |room| room.min(usage.bulk_step())))
 }
 
@@ -180,7 +181,7 @@ struct Hold {
 }
 
 impl Hold {
-    async fn take(&self) -> Result<(), CatalogError> {
+    async fn take(&self) -> Result<(), Error> {
         let node = self.node.upgrade().ok_or(RequestError::Interrupted)?;
         let manager = membership::manager(&node).await?;
         let hold =

@@ -1,7 +1,8 @@
 //! One run of a backup schedule: takes the backup, checks it when that is due, and replaces a damaged chain.
 
 use shimai_backup::Job;
-use shimai_cluster::catalog::{self, CatalogError, Schedule};
+use shimai_cluster::catalog::{self, Schedule};
+use shimai_model::Error;
 
 use crate::host::error::RequestError;
 use crate::host::membership;
@@ -60,7 +61,7 @@ pub(super) async fn run(
         Err(error) => format!("the backup is complete, but the check could not read it: {error}"),
     };
     let messages = Vec::from_iter([message].into_iter().chain(taken.err().map(|error| error.to_string())));
-    Err(CatalogError::new(messages.join("; ")).into())
+    Err(Error::new(messages.join("; ")).into())
 }
 
 async fn perform(node: &Node, job: &Job) -> Result<String, BackupError> {
@@ -74,8 +75,7 @@ async fn source_snapshot(node: &Node, volume: &str, schedule: &Schedule) -> Resu
     snapshots::update_exports(&manager, node.name(), volume).await;
     let state = manager.consensus().latest();
     let found = state.catalog().volume(volume)?.snapshots.iter().find(|(_, it)| Some(it.id) == schedule.snapshot_id);
-    let missing = || {
-        CatalogError::new(format!("the snapshot schedule {source}, or its newest snapshot of {volume}, was deleted"))
-    };
+    let missing =
+        || Error::new(format!("the snapshot schedule {source}, or its newest snapshot of {volume}, was deleted"));
     Ok(Some(found.ok_or_else(missing)?.0.clone()))
 }

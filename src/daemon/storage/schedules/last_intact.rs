@@ -6,10 +6,11 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, CatalogError, Snapshot, SnapshotRetention};
+use shimai_cluster::catalog::{self, Snapshot, SnapshotRetention};
 use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use shimai_model::destruction::{Proof, Reading, permit};
 use tokio::time::sleep;
 
@@ -25,7 +26,7 @@ pub(super) async fn find(
     node: &str,
     volume: &str,
     retention: &SnapshotRetention,
-) -> (Vec<String>, Option<CatalogError>) {
+) -> (Vec<String>, Option<Error>) {
     loop {
         let state = manager.upgrade().map(|it| it.consensus().latest()).unwrap_or_default();
         let Some((all, keep)) = retention.checkable(state.catalog()).filter(|(all, _)| all.len() > 1) else {
@@ -41,7 +42,7 @@ pub(super) async fn find(
         let name = all[oldest].0;
         let has_failed = conditions[..oldest].contains(&Condition::Damaged) || !is_scrubbing;
         let error = (oldest >= keep && has_failed).then(|| {
-            CatalogError::new(format!(
+            Error::new(format!(
                 "kept {volume}@{name} beyond --keep, because newer snapshots are damaged or unreadable; run `shimai verify --wait {volume}`"
             ))
         });

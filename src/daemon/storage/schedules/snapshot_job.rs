@@ -7,13 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{
-    self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Tombstone, Volume,
-};
+use shimai_cluster::catalog::{self, PoolChange, Schedule, ScheduleId, SnapshotRetention, Tombstone, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::time::Instant;
 
 use super::last_intact;
@@ -41,7 +40,7 @@ pub(super) async fn run(
     let mut volumes = vec![(owner, state.catalog().volume(owner)?)];
     for volume in &schedule.with {
         let missing = || {
-            CatalogError::new(format!(
+            Error::new(format!(
                 "the volume {volume} no longer exists; delete this schedule, and create it again without that volume"
             ))
         };
@@ -81,7 +80,7 @@ pub(crate) fn cancel_for_rollback(
     edit: &mut catalog::Edit<'_>,
     volume: &str,
     snapshot: &str,
-) -> Result<(), catalog::CatalogError> {
+) -> Result<(), shimai_model::Error> {
     let target = edit.catalog.volume(volume)?.snapshots.get(snapshot);
     if target.is_some_and(|it| it.parts.values().all(|part| part.is_ready)) {
         catalog::cancel_scheduled_snapshot(edit, volume);

@@ -7,8 +7,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_api::Warning;
 use shimai_backup::Job;
-use shimai_cluster::catalog::{self, Catalog, CatalogError, Schedule};
+use shimai_cluster::catalog::{self, Catalog, Schedule};
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use crate::host::member_calls;
 use crate::host::reply_sink::ReplySink;
@@ -41,7 +42,7 @@ pub(crate) async fn run_on_copies(
     volume: &str,
     directory: &str,
     schedule: &Schedule,
-) -> Result<Vec<Warning>, CatalogError> {
+) -> Result<Vec<Warning>, Error> {
     let state = manager.writable_state().await?;
     check_volume_mounts(state.catalog(), volume, directory)?;
     let (keep, has_checks) = (schedule.keep, schedule.check_every_seconds.is_some());
@@ -66,22 +67,22 @@ pub(crate) async fn run_on_copies(
     Ok(warnings)
 }
 
-async fn run_on(manager: &Manager, node: &str, job: &Job) -> Result<Finished, CatalogError> {
+async fn run_on(manager: &Manager, node: &str, job: &Job) -> Result<Finished, Error> {
     let reply = member_calls::ask(manager, node, &TrialCall(job.clone()), CALL_TIMEOUT).await;
     let volume = &job.resource;
     reply.map_err(|why| {
-        CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")).with_kind(why.kind())
+        Error::new(format!("cannot schedule backups of {volume} on {node}: {why}")).with_kind(why.kind())
     })
 }
 
-pub(crate) fn check_volume_mounts(catalog: &Catalog, volume: &str, directory: &str) -> Result<(), CatalogError> {
+pub(crate) fn check_volume_mounts(catalog: &Catalog, volume: &str, directory: &str) -> Result<(), Error> {
     let is_above = |mount: &catalog::Mount| Path::new(directory).starts_with(&mount.directory);
     match catalog.volumes.iter().find(|(_, it)| it.mount.as_ref().is_some_and(is_above)) {
         Some((other, _)) if other == volume => {
-            Err(CatalogError::usage(format!("{directory} is on {volume} itself; choose a directory on another disk")))
+            Err(Error::usage(format!("{directory} is on {volume} itself; choose a directory on another disk")))
         }
         Some((other, record)) if record.hosts().count() > 1 || catalog.volume(volume)?.copies.len() > 1 => {
-            Err(CatalogError::usage(format!(
+            Err(Error::usage(format!(
                 "{directory} is on the volume {other}, which only its Primary mounts; choose a directory that each node with a copy of {volume} always has"
             )))
         }
@@ -90,10 +91,10 @@ pub(crate) fn check_volume_mounts(catalog: &Catalog, volume: &str, directory: &s
 }
 
 /// This node's reply to [`TrialCall`].
-pub(crate) async fn run_here(node: &Node, job: Job) -> Result<Finished, CatalogError> {
+pub(crate) async fn run_here(node: &Node, job: Job) -> Result<Finished, Error> {
     let job = Job { is_trial: true, stall_seconds: Some(STALL_SECONDS), ..job };
     let finished = backups::take(node, &job, &ReplySink::discarding()).await;
-    finished.map_err(|error| CatalogError::new(error.to_string()).with_kind(error.kind()))
+    finished.map_err(|error| Error::new(error.to_string()).with_kind(error.kind()))
 }
 
 #[cfg(test)]

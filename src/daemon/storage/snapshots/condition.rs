@@ -4,9 +4,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{self, CatalogError, Disk, DiskId, Snapshot};
+use shimai_cluster::catalog::{self, Disk, DiskId, Snapshot};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use super::exports::ready_parts;
 use super::scrub::{self, STEP_BLOCKS};
@@ -68,8 +69,8 @@ pub(super) async fn of_part(
     (volume, disk): (String, DiskId),
     version: u64,
     scrubs: bool,
-) -> Result<Condition, CatalogError> {
-    let (_, state) = caught_up(&node, version).await.map_err(|error| CatalogError::from(&error))?;
+) -> Result<Condition, Error> {
+    let (_, state) = caught_up(&node, version).await.map_err(|error| Error::from(&error))?;
     let part = ready_parts(&state, &volume, node.name()).find(|(.., it)| it.id == disk).map(|(.., it)| it.clone());
     let (Some(part), loading) = (part, Arc::clone(&node)) else { return Ok(Condition::Unreachable) };
     if !matches!(spawn_blocking(move || scrub_records::load(&loading)).await, Ok(Ok(()))) {

@@ -85,8 +85,7 @@ impl Coordinator {
                 Err(reason)
             }
         };
-        let is_full =
-            outcome.as_ref().is_err_and(|error| catalog::CatalogError::from(error).kind() == ErrorKind::NoSpace);
+        let is_full = outcome.as_ref().is_err_and(|error| shimai_model::Error::from(error).kind == ErrorKind::NoSpace);
         let outcome = outcome.map_err(|error| error.to_string());
         if let Err(reason) = &outcome {
             tracing::warn!(resource = volume, "cannot take a snapshot: {reason}");

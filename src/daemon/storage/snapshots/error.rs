@@ -3,8 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use shimai_cluster::catalog::{CatalogError, format_size};
+use shimai_cluster::catalog::format_size;
 use shimai_manager::agents::FreezeError;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_replica::refusal::Refusal;
 use tokio::task::JoinError;
@@ -70,14 +71,14 @@ pub(crate) enum SnapshotError {
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error(transparent)]
-    Catalog(#[from] CatalogError),
+    Catalog(#[from] Error),
     #[error(transparent)]
     Call(#[from] AskError),
     #[error(transparent)]
     Thread(#[from] JoinError),
 }
 
-impl From<&SnapshotError> for CatalogError {
+impl From<&SnapshotError> for Error {
     fn from(error: &SnapshotError) -> Self {
         use SnapshotError as E;
         Self::new(error.to_string()).with_kind(match error {
@@ -85,9 +86,9 @@ impl From<&SnapshotError> for CatalogError {
             E::ManagerStopped | E::Lagging { .. } | E::Offline { .. } | E::LostMeanwhile { .. } => {
                 ErrorKind::Unavailable
             }
-            E::OnNode { source, .. } => Self::from(&**source).kind(),
+            E::OnNode { source, .. } => Self::from(&**source).kind,
             E::Pool(error) => error.kind(),
-            E::Catalog(error) => error.kind(),
+            E::Catalog(error) => error.kind,
             E::Call(error) => error.kind(),
             _ => ErrorKind::Failed,
         })

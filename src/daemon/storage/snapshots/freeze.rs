@@ -141,7 +141,7 @@ async fn flush_remote_device(node: &Node, volume: &str, attachment: &catalog::At
 pub(super) async fn serve_flush(node: Arc<Node>, volume: String, id: u64, call: MemberCall) {
     let name = ForwardedName { volume, id }.to_string();
     let flushed = MountedFileSystem::flush_attached(node.run_dir(), &name).await;
-    reply(call, flushed.map(drop).map_err(|error| catalog::CatalogError::from(&SnapshotError::Freeze(error))));
+    reply(call, flushed.map(drop).map_err(|error| shimai_model::Error::from(&SnapshotError::Freeze(error))));
 }
 
 /// A freeze that the Primary holds for a backup on this node.

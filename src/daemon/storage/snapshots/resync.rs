@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use shimai_cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
+use shimai_cluster::catalog::{self, Disk, DiskId, Edit};
 use shimai_engine::{PoolImage, ResyncEvent, ResyncHook};
 use shimai_io::random::random_u64;
 use shimai_io::task::spawn;
 use shimai_manager::Manager;
+use shimai_model::Error;
 
 use super::part::{BusyMark, check_room_for_fast_snapshot};
 use super::{SnapshotError, blocking, commit};
@@ -41,7 +42,7 @@ fn pool_image(node: &Node, volume: &str) -> PoolImage {
 
 /// Takes the snapshot before a resync, or records the end of the resync. It does nothing outside a cluster, where no snapshot can be
 /// recorded.
-async fn handle_event(node: &Arc<Node>, volume: &str, has_finished: bool) -> Result<(), CatalogError> {
+async fn handle_event(node: &Arc<Node>, volume: &str, has_finished: bool) -> Result<(), Error> {
     let Some(manager) = node.try_manager() else { return Ok(()) };
     if has_finished {
         node.snapshots.resync_problems.lock().remove(volume);
@@ -56,7 +57,7 @@ async fn handle_event(node: &Arc<Node>, volume: &str, has_finished: bool) -> Res
     if let Err(why) = take(node, manager, volume).await {
         let problem = format!("the resync of {volume} waits for a snapshot of the old data: {why}");
         node.snapshots.resync_problems.lock().insert(volume.to_owned(), problem.clone());
-        return Err(CatalogError::new(problem));
+        return Err(Error::new(problem));
     }
     node.snapshots.resync_problems.lock().remove(volume);
     Ok(())

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shimai_checksums::block_crc;
-use shimai_cluster::catalog::{CatalogError, Disk, DiskId};
+use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_cluster::state::timeline::StorageKind;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
+use shimai_model::Error;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::transfer::{TransferError, open_chain, pool_of, ready_part};
@@ -80,7 +81,7 @@ impl PartCheck {
     pub(super) async fn serve(self, node: Arc<Node>, first: u64, call: MemberCall) {
         // The lock excludes a removal, and limits a hung pool to one thread.
         let _guard = lock_disk(&node, self.part).await;
-        member_calls::reply(call, self.step(node, first).await.map_err(|error| CatalogError::new(error.to_string())));
+        member_calls::reply(call, self.step(node, first).await.map_err(|error| Error::new(error.to_string())));
     }
 
     async fn step(self, node: Arc<Node>, first: u64) -> Result<StepReply, TransferError> {
@@ -160,7 +161,7 @@ pub(super) async fn serve_block(node: Arc<Node>, disk: DiskId, block: u64, call:
     let guard = lock_disk(&node, disk).await;
     spawn_blocking(move || {
         let _guard = guard;
-        member_calls::reply(call, read_block(&node, disk, block).map_err(|error| CatalogError::new(error.to_string())));
+        member_calls::reply(call, read_block(&node, disk, block).map_err(|error| Error::new(error.to_string())));
     });
 }
 

@@ -6,12 +6,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{self, CatalogError, Disk, DiskId};
+use shimai_cluster::catalog::{self, Disk, DiskId};
 use shimai_control::Response;
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -50,7 +51,7 @@ enum Outcome {
 }
 
 /// Checks and heals all snapshots of a volume. Fails if one stays damaged, or if an online node cannot read it.
-pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink) -> Result<(), CatalogError> {
+pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink) -> Result<(), Error> {
     let Some((state, manager)) = node.try_manager().map(|it| (it.consensus().latest(), Arc::downgrade(&it))) else {
         return Ok(());
     };
@@ -77,7 +78,7 @@ pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink)
     }
     failed.dedup();
     let message = format!("verify found snapshots that are damaged or unreadable: {}", failed.join(", "));
-    Err(CatalogError::of(ErrorKind::Failed, message).next("status"))
+    Err(Error::of(ErrorKind::Failed, message).next("status"))
 }
 
 async fn with_progress<T>(work: impl Future<Output = T>, activity: String, out: &ReplySink) -> T {
@@ -139,7 +140,7 @@ pub(super) async fn serve(node: Arc<Node>, volume: String, disk: DiskId, block: 
     };
     let result = match result {
         Some(Err(TransferError::NoPart)) => Ok(StepReply { healed: 0, outcome: Outcome::Deleted }),
-        Some(result) => result.map_err(|error| CatalogError::of(ErrorKind::Failed, error.to_string())),
+        Some(result) => result.map_err(|error| Error::of(ErrorKind::Failed, error.to_string())),
         None => Err((&SnapshotError::DiskHangs).into()),
     };
     reply(call, result);

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::ErrorKind;
-use shimai_cluster::catalog::{self, CatalogError, ScheduleId, Snapshot, SnapshotState};
+use shimai_cluster::catalog::{self, ScheduleId, Snapshot, SnapshotState};
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CATCH_UP_TIMEOUT, Question, SnapshotError, TOPIC};
@@ -53,7 +54,7 @@ pub(crate) async fn wait_until_finished(
     node: &Node,
     (volume, name, id): (&str, &str, u64),
     out: &ReplySink,
-) -> Result<(Arc<ClusterState>, Snapshot), CatalogError> {
+) -> Result<(Arc<ClusterState>, Snapshot), Error> {
     crash_point("command:planned");
     let mut states = membership::manager(node).await?.consensus().state();
     let (mut progress_at, mut quorum_at) = (Instant::now() + PROGRESS_INTERVAL, Instant::now());
@@ -65,14 +66,14 @@ pub(crate) async fn wait_until_finished(
             let failure = record.failure.as_ref().filter(|it| it.operation == id);
             let kind = failure.and_then(|it| it.kind).unwrap_or(ErrorKind::Failed);
             let deleted = || format!("the snapshot {volume}@{name} was removed before it was finished");
-            return Err(CatalogError::of(kind, failure.map_or_else(deleted, |it| it.reason.clone()))
+            return Err(Error::of(kind, failure.map_or_else(deleted, |it| it.reason.clone()))
                 .next(format!("volume show {volume}")));
         };
         if snapshot.state == SnapshotState::Taken && snapshot.parts.values().all(|part| part.is_ready) {
             return Ok((state, snapshot));
         }
         if let Ok(changed) = timeout_at(progress_at, states.changed()).await {
-            changed.map_err(|_| CatalogError::from(&SnapshotError::ManagerStopped))?;
+            changed.map_err(|_| Error::from(&SnapshotError::ManagerStopped))?;
             continue;
         }
         let manager = membership::manager(node).await?;
@@ -81,7 +82,7 @@ pub(crate) async fn wait_until_finished(
         } else if quorum_at.elapsed() > QUORUM_TIMEOUT {
             let message =
                 format!("this node has lost quorum, so the outcome of the snapshot {volume}@{name} is unknown");
-            return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next("quorum status"));
+            return Err(Error::of(ErrorKind::OutcomeUnknown, message).next("quorum status"));
         }
         let (sentence, percent) = match snapshot.state {
             SnapshotState::Taken => {

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use shimai_api::view::{UserKind, UserView};
 use shimai_api::{ErrorKind, Warning, build};
-use shimai_cluster::catalog::{self, CatalogError, RequestRecord};
+use shimai_cluster::catalog::{self, RequestRecord};
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
+use shimai_model::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -61,7 +62,7 @@ pub(crate) async fn check_step(
     request: &RequestRecord,
     name: &str,
     node: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     if !request.spares_users || catalog::holder(&manager.consensus().latest(), name) != Some(node) {
         return Ok(());
     }
@@ -70,7 +71,7 @@ pub(crate) async fn check_step(
         return Ok(());
     }
     lines.insert(0, format!("{name} is in use on {node}; stop these users, or repeat the command with --force"));
-    Err(CatalogError::of(ErrorKind::InUse, lines.join("\n")))
+    Err(Error::of(ErrorKind::InUse, lines.join("\n")))
 }
 
 /// The warnings for several volumes, as a cluster command prints them.

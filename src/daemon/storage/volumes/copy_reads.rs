@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{CatalogError, Disk, DiskId};
+use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_io::cached_pages;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
+use shimai_model::Error;
 use shimai_model::state::DiskState;
 use shimai_replica::DifferenceRequest;
 use tokio::sync::watch;
@@ -36,7 +37,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The reply for each read, by the discarded disk and the disk that is read.
-pub(super) type CopyReads = BTreeMap<(DiskId, DiskId), watch::Receiver<Result<bool, CatalogError>>>;
+pub(super) type CopyReads = BTreeMap<(DiskId, DiskId), watch::Receiver<Result<bool, Error>>>;
 
 /// The question whether a node's copy can take the place of a discarded disk.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,7 +53,7 @@ impl member_calls::Call for CopyRead {
 
 impl CopyRead {
     /// Returns true once the copy has been read without an error, and false until then.
-    pub(crate) async fn serve(self, node: Arc<Node>) -> Result<bool, CatalogError> {
+    pub(crate) async fn serve(self, node: Arc<Node>) -> Result<bool, Error> {
         let state = node.try_manager().map(|manager| manager.consensus().latest()).unwrap_or_default();
         let (catalog, Self { volume: name, discarded }) = (state.catalog(), self);
         let volume = catalog.volume(&name)?;
@@ -85,9 +86,9 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, reply: watch::Sender<Result<bool, CatalogError>>) {
+    async fn run(self, reply: watch::Sender<Result<bool, Error>>) {
         let began = Instant::now();
-        let result = self.read().await.map_err(|error| CatalogError::new(error.to_string()));
+        let result = self.read().await.map_err(|error| Error::new(error.to_string()));
         let (is_intact, node, key) = (result == Ok(true), Arc::downgrade(&self.node), (self.discarded, self.disk.id));
         drop((self, reply.send(result)));
         if !is_intact {

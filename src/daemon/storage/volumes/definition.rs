@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use shimai_cluster::catalog::{self, CHECKSUM_DISK_OPTION, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
+use shimai_cluster::catalog::{self, CHECKSUM_DISK_OPTION, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
 use shimai_cluster::state::ClusterState;
 use shimai_config::options::{self, OptionSpec, Section, Settable};
 use shimai_config::{Config, MemoryFiles, check_override};
+use shimai_model::Error;
 use shimai_model::copies::{CopyHost, CopySet};
 use shimai_model::member::PLACEHOLDER_PORT;
 use shimai_model::names::{AUTOMATIC_CHECKSUM_DISK, nearest};
@@ -94,19 +95,19 @@ pub(crate) fn check_address_family(
     name: &str,
     volume: &Volume,
     request: &NewCopy,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let (node, hosts) = (&request.node, volume.hosts().map(|(node, copy)| (node, copy.address)));
     match common_family(state, hosts.chain([(node, request.address)])) {
         Some(_) => Ok(()),
-        None => Err(CatalogError::usage(format!(
+        None => Err(Error::usage(format!(
             "{node} and the hosts of {name} have no address family in common; choose an address with --address"
         ))),
     }
 }
 
 /// Checks that a node could run the volume with its options.
-pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));
+pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), Error> {
+    let invalid = |why: String| Error::usage(format!("the options of {name} are invalid: {why}"));
     let mut set = CopySet::default();
     let (nodes, set) = if volume.is_multi_copy {
         check_multi_copy_options(name, volume)?;
@@ -136,26 +137,26 @@ pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
 }
 
 /// Checks that the definition of a volume loads with the host that `edit` has planned.
-pub(crate) fn check_new_host(edit: &mut catalog::Edit<'_>, name: &str, request: &NewCopy) -> Result<(), CatalogError> {
+pub(crate) fn check_new_host(edit: &mut catalog::Edit<'_>, name: &str, request: &NewCopy) -> Result<(), Error> {
     let mut volume = edit.volume(name)?.clone();
     volume.is_multi_copy = volume.will_be_multi_copy();
     check_address_family(edit.state, name, &volume, request)?;
     check(name, &volume).map_err(|error| error.next(format!("volume show {name}")))
 }
 
-fn check_pair_options(volume: &Volume) -> Result<(), CatalogError> {
+fn check_pair_options(volume: &Volume) -> Result<(), Error> {
     if let Some(key) = volume.options.keys().find(|key| catalog::is_multi_copy_option(key)) {
         let option = key.trim_start_matches("options.");
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "a two-copy volume cannot have the option {option}: the cluster's quorum decides which node may write"
         )));
     }
     Ok(())
 }
 
-fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), Error> {
     if volume.options.get("net.protocol").is_some_and(|it| !it.eq_ignore_ascii_case("C")) {
-        return Err(CatalogError::usage(format!(
+        return Err(Error::usage(format!(
             "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
         )));
     }
@@ -170,11 +171,11 @@ pub(crate) fn plain_name(name: &str) -> &str {
 }
 
 /// Gives each option of a request its [`plain_name`].
-pub(crate) fn remove_sections(options: &mut BTreeMap<String, String>) -> Result<(), CatalogError> {
+pub(crate) fn remove_sections(options: &mut BTreeMap<String, String>) -> Result<(), Error> {
     for (name, value) in std::mem::take(options) {
         let name = plain_name(&name);
         if options.insert(name.into(), value.clone()).is_some_and(|other| other != value) {
-            return Err(CatalogError::usage(format!(
+            return Err(Error::usage(format!(
                 "the option {name} is given with and without its section, and the values differ; give it once"
             )));
         }
@@ -183,7 +184,7 @@ pub(crate) fn remove_sections(options: &mut BTreeMap<String, String>) -> Result<
 }
 
 /// Applies `OPTION=VALUE` pairs to a volume. An empty value resets the option, and the value in its view changes nothing.
-pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
+pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), Error> {
     for (name, value) in options {
         if name == REBUILD_AFTER {
             let seconds = match value.as_str() {
@@ -191,19 +192,19 @@ pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -
                 "off" => Ok(Some(Volume::NO_REBUILD_SECONDS)),
                 interval => catalog::parse_interval(interval).map(Some),
             };
-            volume.rebuild_after_seconds = seconds.map_err(|why| CatalogError::usage([name, why].join(": ")))?;
+            volume.rebuild_after_seconds = seconds.map_err(|why| Error::usage([name, why].join(": ")))?;
             continue;
         }
         if name == NETWORK_WRITES {
             if !["yes", "no", ""].contains(&value.as_str()) {
-                return Err(CatalogError::usage(format!("the option {name} must be yes or no, not {value:?}")));
+                return Err(Error::usage(format!("the option {name} must be yes or no, not {value:?}")));
             }
             volume.allows_network_writes = value == "yes";
             continue;
         }
         if name == CHECKSUMS {
             if !["on", "off", ""].contains(&value.as_str()) {
-                return Err(CatalogError::usage(format!("the option {name} must be on or off, not {value:?}")));
+                return Err(Error::usage(format!("the option {name} must be on or off, not {value:?}")));
             }
             volume.switch_checksums(value != "off");
             continue;
@@ -215,14 +216,14 @@ pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -
             continue;
         }
         if is_mask {
-            return Err(CatalogError::usage(format!(
+            return Err(Error::usage(format!(
                 "the value of {name} is the mask that hides a secret in replies; give the secret itself"
             )));
         }
         let has_adopted_disk = volume.copies.values().any(|copy| copy.disk.pool.is_none());
         let is_place = value.starts_with('/') || value == AUTOMATIC_CHECKSUM_DISK;
         if key == CHECKSUM_DISK_OPTION && !(value.is_empty() || has_adopted_disk && is_place) {
-            return Err(CatalogError::usage(
+            return Err(Error::usage(
                 "checksum-disk needs an absolute path and an adopted disk; a disk of a pool holds its own checksums",
             ));
         }
@@ -262,10 +263,10 @@ pub(crate) fn is_handler(name: &str) -> bool {
     find_option(name).is_ok_and(|spec| spec.section.keyword() == "handlers")
 }
 
-fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
+fn find_option(name: &str) -> Result<&'static OptionSpec, Error> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
-        CatalogError::usage(match nearest(name, known.chain([REBUILD_AFTER, NETWORK_WRITES])) {
+        Error::usage(match nearest(name, known.chain([REBUILD_AFTER, NETWORK_WRITES])) {
             _ if name == "copies" => {
                 "there is no volume option \"copies\"; use volume create --copies, volume add-copy or volume remove-copy".to_owned()
             }
@@ -276,22 +277,22 @@ fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     })
 }
 
-fn check_value(spec: &OptionSpec, value: &str) -> Result<(), CatalogError> {
+fn check_value(spec: &OptionSpec, value: &str) -> Result<(), Error> {
     let name = spec.name;
     // An adopted volume may have such an option, so resetting it is allowed.
     if let Some((_, why)) = FORBIDDEN.iter().find(|(forbidden, _)| *forbidden == name) {
-        return Err(CatalogError::usage(format!("a volume cannot have the option {name}: {why}")));
+        return Err(Error::usage(format!("a volume cannot have the option {name}: {why}")));
     }
     if !spec.effect {
-        return Err(CatalogError::usage(format!("the option {name} has no effect in shimai")));
+        return Err(Error::usage(format!("the option {name} has no effect in shimai")));
     }
     if value.chars().any(char::is_control) {
-        return Err(CatalogError::usage(format!("the value of {name} contains a control character")));
+        return Err(Error::usage(format!("the value of {name} contains a control character")));
     }
     // `check` validates text. Its errors do not quote a secret.
     let is_text = matches!(spec.kind, options::Kind::Text(_) | options::Kind::Interval);
     match Settable::ALL.into_iter().find(|group| group.section() == spec.section).filter(|_| !is_text) {
-        Some(group) => check_override(group, name, value).map_err(|error| CatalogError::usage(error.to_string())),
+        Some(group) => check_override(group, name, value).map_err(|error| Error::usage(error.to_string())),
         None => Ok(()),
     }
 }

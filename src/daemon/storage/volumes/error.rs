@@ -3,10 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
-use shimai_cluster::catalog::{CatalogError, DiskId};
+use shimai_cluster::catalog::DiskId;
 use shimai_engine::offline::OfflineError;
 use shimai_io::files::ReadError;
 use shimai_manager::consensus::ProposeError;
+use shimai_model::Error;
 
 use super::file_system::ToolError;
 use crate::host::error::RequestError;
@@ -22,7 +23,7 @@ pub(super) enum VolumeError {
     #[error("this node has no quorum")]
     NoQuorum,
     #[error(transparent)]
-    Catalog(#[from] CatalogError),
+    Catalog(#[from] Error),
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error(transparent)]
@@ -171,6 +172,6 @@ pub(super) enum VolumeError {
 
 impl From<VolumeError> for RequestError {
     fn from(error: VolumeError) -> Self {
-        CatalogError::new(error.to_string()).into()
+        Error::new(error.to_string()).into()
     }
 }

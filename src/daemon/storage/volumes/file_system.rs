@@ -7,11 +7,11 @@ use std::{fs, io};
 
 use shimai_cluster::agents::AgentResult;
 use shimai_cluster::catalog;
-use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::state::ClusterState;
 use shimai_manager::Device;
 use shimai_manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
 use shimai_manager::program::{self, Program, ProgramExit};
+use shimai_model::Error;
 use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::text::single_line;
 use shimai_model::units::SECTOR_BYTES;
@@ -43,7 +43,7 @@ pub(super) enum ToolError {
     #[error("the manager has stopped")]
     ManagerStopped,
     #[error(transparent)]
-    Catalog(#[from] CatalogError),
+    Catalog(#[from] Error),
     #[error("the file system {fs} is not supported")]
     Unsupported { fs: String },
     #[error("cannot run {name}: {error}")]
@@ -136,10 +136,10 @@ pub(crate) async fn format_for_import(
     volume: &catalog::Volume,
     device: PathBuf,
     fs: &str,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let device = permit(device, Proof::Unwanted).expect("nothing objects to this proof");
     let made = make_file_system(&device, fs, volume.size, volume.has_checksums()).await;
-    made.map_err(|why| CatalogError::new(VolumeError::Format { name: name.to_owned(), why }.to_string()))
+    made.map_err(|why| Error::new(VolumeError::Format { name: name.to_owned(), why }.to_string()))
 }
 
 async fn make_file_system(

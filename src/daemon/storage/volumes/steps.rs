@@ -144,7 +144,7 @@ pub(super) async fn perform(
 }
 
 /// Fails a step before the commit if this node could not run the volume afterwards.
-fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<(), catalog::CatalogError> {
+fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<(), shimai_model::Error> {
     let Some(volume) = state.catalog().volumes.get(&task.name) else { return Ok(()) };
     let size = match step {
         Step::BuildDisk { size, .. } | Step::ExtendDisk { size, .. } => *size,

@@ -1,10 +1,11 @@
 //! The operators' commands. Each enters at any member, which plans it with the catalog's planner and waits for its result.
 
 use shimai_cluster::catalog::{
-    self, AwaitedRequest, CatalogError, DEFAULT_POOL, Edit, Goal, NewCopy, NewVolume, NodeOffers, Origin,
-    RequestRecord, Submission, Target,
+    self, AwaitedRequest, DEFAULT_POOL, Edit, Goal, NewCopy, NewVolume, NodeOffers, Origin, RequestRecord, Submission,
+    Target,
 };
 use shimai_cluster::state::{ClusterState, Incarnation};
+use shimai_model::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -154,7 +155,7 @@ impl Invocation {
         (self.command == Command::ReplaceCopy).then(|| self.old.into())
     }
 
-    fn plan(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), CatalogError> {
+    fn plan(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), Error> {
         let Self { command, node, size, copies, is_multi_copy, ref snapshot, .. } = *self;
         match command {
             Command::Create | Command::CloneSnapshot => {
@@ -198,7 +199,7 @@ impl Invocation {
         }
     }
 
-    pub(super) fn submit(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<WaitingCommand, CatalogError> {
+    pub(super) fn submit(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<WaitingCommand, Error> {
         let (target, object) = match self.command {
             Command::Create | Command::CloneSnapshot => (Target::NewVolume, self.node),
             Command::Snapshot => (Target::NewSnapshot, self.snapshot.as_str()),

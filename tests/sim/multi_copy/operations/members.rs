@@ -1,8 +1,9 @@
 //! Member states, evacuation and cancellation, like `daemon::storage::relocation`, and the removal of a dead node.
 
-use shimai_cluster::catalog::{self, CatalogError, Edit, HostMove, MemberState, NodeOffers};
+use shimai_cluster::catalog::{self, Edit, HostMove, MemberState, NodeOffers};
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::status::Timestamp;
+use shimai_model::Error;
 
 use super::commands::{Command, Invocation};
 use crate::multi_copy::simulation::{HostId, NAMES, Simulation, host_of};
@@ -33,7 +34,7 @@ pub(super) fn restricted_nodes(state: &ClusterState) -> impl Iterator<Item = &St
 }
 
 impl Invocation {
-    pub(super) fn plan_for_members(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), CatalogError> {
+    pub(super) fn plan_for_members(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), Error> {
         let (state, node) = (edit.state, self.node);
         match self.command {
             Command::Evacuate => {

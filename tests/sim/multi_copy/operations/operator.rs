@@ -1,7 +1,8 @@
 //! The operators, who give random commands to random members and receive the replies.
 
-use shimai_cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolUsage};
+use shimai_cluster::catalog::{self, NodeOffer, NodeOffers, PoolUsage};
 use shimai_cluster::state::ClusterState;
+use shimai_model::Error;
 
 use super::commands::{Command, Invocation};
 use crate::multi_copy::profile::{Fault, GROWTH_BYTES, Step};
@@ -143,7 +144,7 @@ impl Simulation {
                 node.clone(),
                 NodeOffer {
                     usage,
-                    objection: is_stray.then(|| CatalogError::new("the port is taken")),
+                    objection: is_stray.then(|| Error::new("the port is taken")),
                     ..NodeOffer::default()
                 },
             )

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::{ClusterState, Entry};
+use shimai_model::Error;
 
 use super::commands::WaitingCommand;
 use crate::member::{RETRY_INTERVAL, date};
@@ -11,7 +12,7 @@ use crate::multi_copy::daemon::DaemonInput;
 use crate::multi_copy::simulation::{HostId, Input, NAMES, Simulation};
 
 /// A change of the catalog. That of a command returns what the command then waits for.
-pub(super) type Change = Box<dyn Fn(&mut Edit<'_>) -> Result<Option<WaitingCommand>, CatalogError>>;
+pub(super) type Change = Box<dyn Fn(&mut Edit<'_>) -> Result<Option<WaitingCommand>, Error>>;
 
 pub(super) struct Proposal {
     change: Change,

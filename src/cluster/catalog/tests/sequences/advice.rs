@@ -40,9 +40,9 @@ impl Model {
     }
 
     /// The advice that the daemon prints with a refusal.
-    pub(super) fn printed_advice(&self, mut error: CatalogError) -> Option<String> {
-        self.gate().review_refusal(&mut error.message, &mut error.next);
-        error.next
+    pub(super) fn printed_advice(&self, mut error: Error) -> Option<String> {
+        self.gate().review_refusal(&mut error.message, &mut error.advice);
+        error.advice
     }
 
     /// Plans each command of a line on the state that the commands before it would leave.

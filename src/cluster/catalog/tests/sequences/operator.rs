@@ -64,12 +64,12 @@ pub(super) struct Planned {
 }
 
 pub(super) struct Refused {
-    pub(super) error: CatalogError,
+    pub(super) error: Error,
     is_by_review: bool,
 }
 
-fn invalid(error: impl fmt::Display) -> CatalogError {
-    CatalogError::usage(error.to_string())
+fn invalid(error: impl fmt::Display) -> Error {
+    Error::usage(error.to_string())
 }
 
 impl Model {
@@ -141,13 +141,13 @@ impl Model {
     }
 
     /// Returns the reports that the command commits after its entry.
-    fn plan_edit(&self, edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>, CatalogError> {
+    fn plan_edit(&self, edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>, Error> {
         match line.words()[..] {
             _ if line.is_action() => plan_action(edit, line, &self.cluster.offers)?,
             ["cluster", "leave", node, ..] => {
                 // `Manager::dismiss` checks this before the review.
                 if self.machines.get(node).is_some_and(|it| !it.running.is_empty()) && !line.has("--force") {
-                    return Err(CatalogError::new(format!("services are running on {node}")));
+                    return Err(Error::new(format!("services are running on {node}")));
                 }
                 edit.remove_member(node);
             }
@@ -158,7 +158,7 @@ impl Model {
 }
 
 /// Follows `Manager::execute_once`, without the agents' metadata.
-fn plan_cluster_command(edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>, CatalogError> {
+fn plan_cluster_command(edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>, Error> {
     let state = edit.state;
     let written = effective::written(state);
     let revision = |number: u64| {
@@ -210,7 +210,7 @@ fn plan_cluster_command(edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>,
 }
 
 /// Follows the daemon's `storage_commands`, without the questions to the nodes.
-fn plan_action(edit: &mut Edit<'_>, line: &Line, offers: &NodeOffers) -> Result<(), CatalogError> {
+fn plan_action(edit: &mut Edit<'_>, line: &Line, offers: &NodeOffers) -> Result<(), Error> {
     match line.words()[..] {
         ["pool", "create", name, ..] => create_pool(edit, name, &PoolKind::Directory { path: "/pool".into() }, &[]),
         ["pool", "delete", name, ..] => delete_pool(edit, name).map(drop),
@@ -257,7 +257,7 @@ fn plan_volume_action(
     line: &Line,
     (verb, name, rest): (&str, &str, &[&str]),
     offers: &NodeOffers,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let copy_on = |node: &str| NewCopy {
         node: node.into(),
         is_diskless: line.has("--diskless"),
@@ -336,7 +336,7 @@ fn plan_new_volume(
     name: &str,
     origin: Origin<'_>,
     offers: &NodeOffers,
-) -> Result<(), CatalogError> {
+) -> Result<(), Error> {
     let nodes = Vec::from_iter(line.value("--nodes").into_iter().flat_map(|it| it.split(',')).map(str::to_owned));
     let request = NewVolume {
         copies: (!nodes.is_empty()).then_some(nodes.len()),
@@ -349,7 +349,7 @@ fn plan_new_volume(
     plan_create(edit, &request, origin, volume, offers).map(drop)
 }
 
-fn plan_attachment(edit: &mut Edit<'_>, line: &Line, name: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+fn plan_attachment(edit: &mut Edit<'_>, line: &Line, name: &str, offers: &NodeOffers) -> Result<(), Error> {
     let user = (line.value("--on").unwrap_or("a"), None);
     let purpose = match line.value("--snapshot") {
         Some(snapshot) => Purpose::Snapshot(snapshot),
@@ -360,7 +360,7 @@ fn plan_attachment(edit: &mut Edit<'_>, line: &Line, name: &str, offers: &NodeOf
     forwarded::plan_attach(edit, name, user, purpose).map(drop)
 }
 
-fn plan_detachment(edit: &mut Edit<'_>, line: &Line, name: &str) -> Result<(), CatalogError> {
+fn plan_detachment(edit: &mut Edit<'_>, line: &Line, name: &str) -> Result<(), Error> {
     let user = (line.value("--from"), None);
     let snapshot = line.value("--snapshot");
     match forwarded::select(edit.state, name, user, snapshot)? {
@@ -372,7 +372,7 @@ fn plan_detachment(edit: &mut Edit<'_>, line: &Line, name: &str) -> Result<(), C
 }
 
 /// Plans all moves on trial. The leader commits them one by one.
-fn check_evacuation(state: &ClusterState, node: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+fn check_evacuation(state: &ClusterState, node: &str, offers: &NodeOffers) -> Result<(), Error> {
     let mut trial = Edit::new(state, NOW, 0);
     host_moves(state, node).try_for_each(|(name, found)| match found {
         HostMove::Due => plan_host_move(&mut trial, name, node, offers).map(drop),

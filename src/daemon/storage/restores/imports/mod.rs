@@ -16,11 +16,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shimai_backup::import::{Destination, OpenImport};
-use shimai_cluster::catalog::{CatalogError, Volume};
+use shimai_cluster::catalog::Volume;
 use shimai_control::Response;
 use shimai_io::task::{boxed, spawn};
 use shimai_io::{tcp, unix};
 use shimai_manager::agents::{AttachedDevice, ForwardedName};
+use shimai_model::Error;
 use shimai_nbd::terms::EXCLUSIVE;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
@@ -54,14 +55,14 @@ pub(super) async fn open(
     // A task of its own cleans up even if the client disconnects.
     let task = spawn(async move { import.serve(fs, Client { ready: Some(ready), disconnected }).await });
     if let Ok(destination) = destination.await {
-        let json = serde_json::to_string(&destination).map_err(|error| CatalogError::new(error.to_string()))?;
+        let json = serde_json::to_string(&destination).map_err(|error| Error::new(error.to_string()))?;
         out.send(Response::Text(json)).await;
     }
     Ok(task.await.map_err(|_| RequestError::Interrupted)??)
 }
 
 /// Records that the data is complete, durable and verified.
-pub(super) async fn finish(node: &Node, name: &str, id: u64) -> Result<(), CatalogError> {
+pub(super) async fn finish(node: &Node, name: &str, id: u64) -> Result<(), Error> {
     primary::ask(node, name, &Question::Finish { volume: name.to_owned(), id }).await.map(drop)
 }
 
@@ -79,7 +80,7 @@ struct Import {
 }
 
 impl Import {
-    async fn serve(&self, fs: Option<String>, mut client: Client) -> Result<(), CatalogError> {
+    async fn serve(&self, fs: Option<String>, mut client: Client) -> Result<(), Error> {
         if fs.is_none() && self.primary == self.node.name() {
             self.announce(&mut client, &self.node.nbd_socket(&self.name.volume));
             return Ok(());
@@ -106,10 +107,10 @@ impl Import {
         }
     }
 
-    fn connection_error(&self, error: &io::Error) -> CatalogError {
+    fn connection_error(&self, error: &io::Error) -> Error {
         let name = &self.name.volume;
         let primary = &self.primary;
-        CatalogError::new(format!("the connection to {name} on {primary} has failed: {error}"))
+        Error::new(format!("the connection to {name} on {primary} has failed: {error}"))
     }
 
     /// Copies the bytes of one NBD connection to the Primary and back, until it ends.
@@ -130,10 +131,10 @@ impl Import {
     }
 
     /// Keeps a block device with a new file system, until the record of the import ends or the client disconnects.
-    async fn serve_device(&self, socket: &Path, fs: &str, client: Client) -> Result<(), CatalogError> {
+    async fn serve_device(&self, socket: &Path, fs: &str, client: Client) -> Result<(), Error> {
         let name = &self.name.volume;
         let device = AttachedDevice::new(self.node.run_dir(), &self.name.to_string())
-            .map_err(|error| CatalogError::new(error.to_string()))?;
+            .map_err(|error| Error::new(error.to_string()))?;
         let volume = membership::manager(&self.node).await?.consensus().latest().catalog().volume(name)?.clone();
         let connecting = boxed(primary::connect(Arc::clone(&self.node), self.primary.clone(), name.clone()));
         let relay = SingleConnection::start(socket, volume.size, self.export(), connecting)
@@ -161,12 +162,9 @@ impl Import {
         volume: &Volume,
         fs: &str,
         mut client: Client,
-    ) -> Result<(), CatalogError> {
+    ) -> Result<(), Error> {
         let name = &self.name.volume;
-        device
-            .create()
-            .await
-            .map_err(|why| CatalogError::new(format!("cannot create a block device for {name}: {why}")))?;
+        device.create().await.map_err(|why| Error::new(format!("cannot create a block device for {name}: {why}")))?;
         volumes::format_for_import(name, volume, device.link(), fs).await?;
         let manager = membership::manager(&self.node).await?;
         // The wait below must not take a state from before the record for its end.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shimai_backup::import::OpenImport;
-use shimai_cluster::catalog::{self, CatalogError, ImportIntent};
+use shimai_cluster::catalog::{self, ImportIntent};
 use shimai_control::backup_record::BackupSummary;
+use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use tokio::net::UnixStream;
 
@@ -41,24 +42,22 @@ impl member_calls::Call for Question {
 }
 
 /// Asks the Primary of a volume, which may be this node. Returns its name and its reply.
-pub(super) async fn ask(node: &Node, name: &str, question: &Question) -> Result<(String, u64), CatalogError> {
+pub(super) async fn ask(node: &Node, name: &str, question: &Question) -> Result<(String, u64), Error> {
     let manager = membership::manager(node).await?;
     let state = manager.caught_up_state().await?;
     state.catalog().volume(name)?;
     let Some(primary) = catalog::holder(&state, name) else {
-        return Err(
-            CatalogError::of(ErrorKind::Unavailable, format!("{name} has no Primary")).next(format!("why {name}"))
-        );
+        return Err(Error::of(ErrorKind::Unavailable, format!("{name} has no Primary")).next(format!("why {name}")));
     };
     match member_calls::ask(&manager, primary, question, CALL_TIMEOUT).await {
         Ok(id) => Ok((primary.to_owned(), id)),
         Err(AskError::Refused(refusal)) => Err(refusal),
-        Err(why) => Err(CatalogError::of(why.kind(), why.to_string())),
+        Err(why) => Err(Error::of(why.kind(), why.to_string())),
     }
 }
 
 /// Performs a step on the Primary.
-pub(crate) async fn serve_call(node: &Node, question: Question) -> Result<u64, CatalogError> {
+pub(crate) async fn serve_call(node: &Node, question: Question) -> Result<u64, Error> {
     // The caller may have seen the volume first.
     membership::manager(node).await?.caught_up_state().await?;
     match question {
@@ -70,8 +69,7 @@ pub(crate) async fn serve_call(node: &Node, question: Question) -> Result<u64, C
             };
             let import = ImportIntent::new(source_node, request.is_raw);
             let id = restores::begin(node, &volume, &summary, Some(import)).await?;
-            let id =
-                id.ok_or_else(|| CatalogError::new(format!("{volume} was restored or replaced in the meantime")))?;
+            let id = id.ok_or_else(|| Error::new(format!("{volume} was restored or replaced in the meantime")))?;
             restores::save(node, &volume, id, false).await.map(|_| id)
         }
         Question::Finish { volume, id } => {

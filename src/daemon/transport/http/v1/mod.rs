@@ -81,7 +81,8 @@ async fn respond(server: &HttpServer, client: Client, head: &Parts, body: Incomi
         tracing::info!(caller = caller.name, "over HTTP: {method} {}", head.uri);
     }
     let limit = server.limits(user.as_ref()).requests.of(&request);
-    let reply = limit.run(service::call(&server.node, &caller, request, &progress)).await?;
+    let work = async { service::call(&server.node, &caller, request, &progress).await.map_err(ApiError::from) };
+    let reply = limit.run(work).await?;
     Ok(full_response(status_of(&reply), JSON, route.encode(&reply)))
 }
 
