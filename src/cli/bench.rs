@@ -104,7 +104,7 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     {
         if !options.force {
             remark!("shimai: {}", translated(&refusal.message));
-            refusal.advice.iter().for_each(|next| remark!("next: shimai {next}"));
+            refusal.advice.iter().for_each(|advice| remark!("next: {advice}"));
             return Ok(refusal.kind.exit_code());
         }
         // A daemon of release 0.5.0 lacks this name, and accepts writes under the plain one.

@@ -10,6 +10,7 @@ use shimai_cluster::commands::{AdminOperation, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
 use shimai_control::{LINE_BYTES_MAX, encode};
 use shimai_io::files;
+use shimai_model::shell;
 
 use super::administer::run_admin_command;
 use super::arguments::{Arguments, Common};
@@ -44,7 +45,8 @@ fn save(common: &Common, file: &str, is_xml: bool, is_json: bool) -> anyhow::Res
         json::print(&serde_json::json!({ "changed": false, "file": file }));
         return Ok(0);
     }
-    tell!("the configuration was saved to {file}; restore it with `shimai config load {file} --replace`");
+    let command = shell::command(&["config", "load", file, "--replace"]);
+    tell!("the configuration was saved to {file}; restore it with `{command}`");
     if !storage.is_empty() {
         tell!(
             "that command creates no pools, volumes or schedules; on a new cluster, first run `shimai volume import` or `shimai volume create --from-backup`"

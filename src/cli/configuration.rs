@@ -11,6 +11,7 @@ use shimai_config::{
 use shimai_io::{files, interfaces};
 use shimai_model::Error;
 use shimai_model::lookup::Object;
+use shimai_model::shell;
 use shimai_wire::auth::Hash;
 
 use super::arguments::{Common, Target};
@@ -277,7 +278,8 @@ pub(super) fn why_no_daemon(common: &Common, target: &Target) -> anyhow::Result<
     tell!("    rule: a resource runs only while shimaid runs on its node");
     match read(common) {
         Ok(_) => {
-            tell!("    next: start shimaid --run-dir {} and then: shimai up {subject}", common.run_dir.display())
+            let run_dir = shell::quote(&common.run_dir.to_string_lossy());
+            tell!("    next: start shimaid --run-dir {} and then: shimai up {subject}", run_dir)
         }
         Err(errors) => {
             errors.iter().for_each(|error| tell!("{subject}: {error}"));

@@ -46,7 +46,7 @@ pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Resul
             super::second_writer::refusal(common, Preview::AttachDevice { resource: name.clone(), is_forced: *force })?
     {
         remark!("{}", refusal.message);
-        refusal.advice.iter().for_each(|next| remark!("next: shimai {next}"));
+        refusal.advice.iter().for_each(|advice| remark!("next: {advice}"));
         return Ok(code::FAILED);
     }
     let done = block_on(operate(common, &std::path::absolute(&common.run_dir)?, command))?;

@@ -102,7 +102,7 @@ pub(super) fn exit_code(outcome: anyhow::Result<u8>, is_json: bool) -> u8 {
 /// Prints an error with its advice, and returns its exit code.
 pub(super) fn report(error: &Error, is_json: bool) -> u8 {
     remark!("shimai: {error}");
-    error.advice.iter().for_each(|next| remark!("next: shimai {next}"));
+    error.advice.iter().for_each(|advice| remark!("next: {advice}"));
     if is_json {
         json::print_error(error.kind, error, error.exit_code());
     }

@@ -11,6 +11,7 @@ use shimai_engine::offline::{self, CommandOutput, MetadataLocation, NewMetadata,
 use shimai_io::mapped::MappedFile;
 use shimai_metadata::layout::{Format, Placement, Striping};
 use shimai_metadata::probe::Extent;
+use shimai_model::shell;
 
 use super::arguments::{CheckResize, Common, CreateMd, DumpMd, Forced, RestoreMd, SetGi, Target};
 use super::configuration::{is_standard_input, resources};
@@ -147,11 +148,11 @@ fn print_error(metadata: &VolumeMetadata, error: &OfflineError) -> u8 {
                 remark!("next: shrink the contents of the disk to {} KiB or less, or", usable_bytes >> 10);
             }
             remark!("next: keep the metadata on another device (`meta-disk /dev/OTHER;`), or");
-            remark!("next: if the existing data is not needed: wipefs --all {}", path.display());
+            remark!("next: if the existing data is not needed: wipefs --all {}", shell::quote(&path.to_string_lossy()));
         }
         OfflineError::InTheWay { path, .. } => {
             remark!("next: name another device for the metadata (`meta-disk`), or");
-            remark!("next: if the existing data is not needed: wipefs --all {}", path.display());
+            remark!("next: if the existing data is not needed: wipefs --all {}", shell::quote(&path.to_string_lossy()));
         }
         _ => {}
     }

@@ -24,6 +24,7 @@ use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
 use super::zeroing::Zeroing;
 use super::{file_system_kind, holes, in_use, lock_file};
+use shimai_model::shell;
 
 /// The polling interval while waiting for a lock. (A blocking `flock` has no timeout.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
@@ -303,7 +304,10 @@ impl BlockFile {
         match denied {
             Ok(false) => {}
             Ok(true) => tracing::info!("other users can no longer read {path}"),
-            Err(error) => tracing::warn!("every user can read and lock {path}; run `chmod o-r {path}`: {error}"),
+            Err(error) => {
+                let command = shell::join(&["chmod", "o-r", &path.to_string()]);
+                tracing::warn!("every user can read and lock {path}; run `{command}`: {error}");
+            }
         }
     }
 

@@ -39,6 +39,7 @@ use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
 
@@ -397,11 +398,8 @@ impl Manager {
         }
         let is_in_use = !running.is_empty() && has_recent_contact(clock::now(), member);
         if is_in_use && !is_forced {
-            let why = format!(
-                "{} is running on {node}; move it away first with `shimai node standby {node}`",
-                running.join(", ")
-            );
-            return Err(Error::new(why));
+            let why = format!("{} is running on {node}; move it away first", running.join(", "));
+            return Err(Error::new(why).advise(Advice::cluster(&["node", "standby", node])));
         }
         let mut options = ReviewOptions::with(if is_forced { Consent::Unconditional } else { Consent::Plain });
         options.is_dry_run = is_dry_run;

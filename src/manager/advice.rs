@@ -6,41 +6,32 @@ use super::Manager;
 use super::panics::contain;
 use super::status::now;
 use shimai_cluster::catalog::advice::AdviceGate;
-use shimai_cluster::report::PlacementReport;
-use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::finding::{Finding, why_on};
+use shimai_model::advice::Advice;
 
 impl Manager {
     /// Replaces the commands of findings that the cluster would refuse. It reviews only a few, and first those about `focus`.
     pub fn review_findings(&self, findings: &mut [Finding], focus: Option<&str>) {
         let mut in_order = Vec::from_iter(findings);
         in_order.sort_by_key(|finding| Some(finding.subject.as_str()) != focus);
-        self.with_gate(&mut |gate| in_order.iter_mut().for_each(|finding| gate.review_line(&mut finding.command)));
+        self.with_gate(&mut |gate| in_order.iter_mut().for_each(|finding| gate.review(&mut finding.advice)));
     }
 
-    /// Replaces the commands in a refusal that the cluster would refuse too.
-    pub fn review_refusal(&self, message: &mut String, next: &mut Option<String>) {
-        self.with_gate(&mut |gate| gate.review_refusal(message, next));
+    /// Replaces the advice of refusals that the cluster would refuse too.
+    pub fn review_refusals(&self, all: &mut [Advice]) {
+        self.with_gate(&mut |gate| all.iter_mut().for_each(|advice| gate.review_refusal(advice)));
     }
 
-    /// Replaces the command that a placement advises, if the cluster would refuse it.
-    pub(super) fn with_reviewed_remedy(&self, mut report: PlacementReport) -> PlacementReport {
-        let Some(remedy) = report.json["next"].as_str() else { return report };
-        let mut reviewed = remedy.to_owned();
-        self.with_gate(&mut |gate| gate.review_line(&mut reviewed));
-        report.text = report.text.replace(remedy, &reviewed);
-        report.json["next"] = reviewed.into();
-        report
-    }
-
-    fn with_gate(&self, review: &mut dyn FnMut(&mut AdviceGate<'_>)) {
+    pub(super) fn with_gate(&self, review: &mut dyn FnMut(&mut AdviceGate<'_>)) {
         let state = self.consensus().latest();
         let own = self.consensus().node();
         let start = |resource: &str, node: &str| {
             // A kernel DRBD peer is brought up by hand.
             let is_managed_peer = node != own && self.has_grants(resource) == Some(true);
             let on_peer = || match state.members.contains_key(node) {
-                true => format!("shimai why {resource}    (on {node}; if it runs there, check the network)"),
-                false => format!("shimai cluster token    ({node} is not a member, and needs a token to join)"),
+                true => why_on(resource, node).note("if it runs there, check the network"),
+                false => Advice::from("shimai cluster token")
+                    .note(format!("{node} is not a member, and needs a token to join")),
             };
             self.advice_to_start(resource, node).or_else(|| is_managed_peer.then(on_peer))
         };

@@ -25,6 +25,7 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_io::watched::Watched;
+use shimai_model::advice::Advice;
 
 /// The number of warnings in one report for which the command that starts a copy is searched.
 const ADVICE_SEARCHES_MAX: usize = 4;
@@ -73,7 +74,7 @@ format!("the scheduler has failed: {why}"),
         let advice = |resource: &str, node: &str| {
             let is_wanted =
                 focus.map_or(searches.replace(searches.get() + 1) < ADVICE_SEARCHES_MAX, |it| it == resource);
-            if is_wanted { self.advice_to_start(resource, node) } else { Some(format!("shimai why {resource}")) }
+            if is_wanted { self.advice_to_start(resource, node) } else { Some(Advice::command(&["why", resource])) }
         };
         let mut warnings = self.storage_findings(&advice);
         warnings.extend(reported);
@@ -146,7 +147,7 @@ format!("the scheduler has failed: {why}"),
 
     /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.
     #[must_use]
-    pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
+    pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<Advice> {
         let (state, planned) = self.planned();
         if let Some(command) = health::gone_command(&state, node) {
             return Some(command);

@@ -80,6 +80,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::replica_event::ReplicaEvent;
 
@@ -284,13 +285,12 @@ impl Manager {
         ) {
             return Ok(());
         }
-        let why = match holder(&self.consensus.latest()) {
-            Some(Grantee { node, .. }) => {
-                format!("{node} holds the grant; run `shimai node standby {node}` before you force it")
-            }
-            None => "the leader was lost in the meantime; try again".into(),
-        };
-        Err(Error::new(format!("{resource} was not granted to this node: {why}")))
+        let refusal = |why: &str| Error::new(format!("{resource} was not granted to this node: {why}"));
+        Err(match holder(&self.consensus.latest()) {
+            Some(Grantee { node, .. }) => refusal(&format!("{node} holds the grant"))
+                .advise(Advice::cluster(&["node", "standby", &node]).note("then repeat this command")),
+            None => refusal("the leader was lost in the meantime; try again"),
+        })
     }
 
     async fn request_force(&self, resource: &str) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 
 use shimai_cluster::configuration::{Configuration, Node};
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 /// Fails if `after` has a node that `before` lacks, or lacks a member that `before` has.
 pub(crate) fn refuse_node_changes(
@@ -16,9 +17,10 @@ pub(crate) fn refuse_node_changes(
         )));
     }
     match before.nodes.iter().find(|node| lacks(after, node) && is_member(&node.name)) {
-        Some(Node { name, .. }) => Err(Error::new(format!(
-            "cannot remove the node {name} from the configuration, because it is a member; run `shimai cluster leave {name}`"
-        ))),
+        Some(Node { name, .. }) => {
+            Err(Error::new(format!("cannot remove the node {name} from the configuration, because it is a member"))
+                .advise(Advice::cluster(&["cluster", "leave", name])))
+        }
         None => Ok(()),
     }
 }

@@ -15,6 +15,7 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 /// The form of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,13 +64,22 @@ impl Manager {
     pub fn placement(&self, service: &str) -> Option<PlacementReport> {
         let (state, planned) = self.planned();
         let configurations = (&effective::written(&state), &*planned.configuration);
-        let report = PlacementReport::new(&state, configurations, &planned.status, now(), &planned.plan, service)?;
-        if self.isolation().is_none() {
-            return Some(self.with_reviewed_remedy(report));
+        let is_isolated = self.isolation().is_some();
+        let review = |advice: &mut Advice| {
+            if !is_isolated {
+                self.with_gate(&mut |gate| gate.review(advice));
+            }
+        };
+        let report =
+            PlacementReport::new(&state, configurations, &planned.status, now(), &planned.plan, service, review)?;
+        if !is_isolated {
+            return Some(report);
         }
         let selectors = [service.to_owned()];
         let (known, resources) = (self.status(&selectors), resources(&state, &self.glance(), &selectors));
-        let next = self.lost_peer().map_or_else(|| "shimai quorum explain".to_owned(), |peer| confirm_command(&peer));
+        let next = self
+            .lost_peer()
+            .map_or_else(|| "shimai quorum explain".to_owned(), |peer| confirm_command(&peer).to_string());
         Some(PlacementReport {
             text: format!("{known}\n  next: {next}"),
             json: json!({ "resources": resources, "nodes": [], "colocations": [], "next": next }),

@@ -15,6 +15,7 @@ use shimai_cluster::scheduler::storage_in_use::StopObstacle;
 use shimai_cluster::status::plan::Placement;
 use shimai_io::clock;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 /// The timeout for the service to stop, and again for it to start.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -74,7 +75,9 @@ impl Manager {
         let state = self.consensus().latest();
         let written = effective::written(&state);
         if let Some(outer) = effective::disabled(&written, service) {
-            return Err(Error::new(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
+            return Err(
+                Error::new(format!("{outer} is disabled")).advise(Advice::cluster(&["resource", "enable", &outer]))
+            );
         }
         let configuration = effective::configuration(&state);
         let stuck =

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice::{self, Advice};
 use crate::error_kind::ErrorKind;
 
 /// The reason why a management command failed.
@@ -16,8 +17,8 @@ pub struct Error {
     pub kind: ErrorKind,
     /// What failed, and why.
     pub message: String,
-    /// The command to suggest, without the program's name.
-    pub advice: Option<String>,
+    /// What the operator should run next.
+    pub advice: Option<Box<Advice>>,
     /// Whether the cause is a short task of the cluster itself, so that the command should wait and try again. It is not sent.
     pub is_transient: bool,
     /// The exit code, if it differs from that of the kind.
@@ -83,16 +84,41 @@ impl Error {
         if is_transient { self.transient() } else { self }
     }
 
-    /// Adds the command to suggest, without the program's name.
+    /// Suggests a command that needs no review, given as a line without the program's name.
     #[must_use]
     pub fn next(self, command: impl Into<String>) -> Self {
-        Self { advice: Some(command.into()), ..self }
+        self.advise(Advice::from_next(&command.into()))
     }
 
-    /// Replaces the command to suggest.
+    /// Sets the advice. The cluster reviews its typed steps before they are printed.
     #[must_use]
-    pub fn with_advice(self, advice: Option<String>) -> Self {
+    pub fn advise(self, advice: impl Into<Advice>) -> Self {
+        self.with_advice(Some(Box::new(advice.into())))
+    }
+
+    /// Replaces the advice.
+    #[must_use]
+    pub fn with_advice(self, advice: Option<Box<Advice>>) -> Self {
         Self { advice, ..self }
+    }
+
+    /// Replaces the advice by a line that is only text, as in the `next` of a reply.
+    #[must_use]
+    pub fn with_next_line(self, line: Option<&str>) -> Self {
+        self.with_advice(line.map(|line| Box::new(Advice::from_next(line))))
+    }
+
+    /// The line of the advice, without the program's name.
+    #[must_use]
+    pub fn next_line(&self) -> Option<String> {
+        self.advice.as_ref()?.to_next()
+    }
+
+    /// The error as the cluster log records it, with its advice only as text.
+    #[must_use]
+    pub fn into_recorded(self) -> Self {
+        let line = self.next_line();
+        self.with_next_line(line.as_deref())
     }
 
     /// The exit code of the command that fails with this error.
@@ -121,6 +147,9 @@ struct StoredError {
     /// `None` for the default kind, which follows from `is_usage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<ErrorKind>,
+    /// The steps of `next`. The log never has them.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "advice::deserialize_sent")]
+    advice: Option<Advice>,
 }
 
 impl From<Error> for StoredError {
@@ -128,14 +157,18 @@ impl From<Error> for StoredError {
         let is_usage = error.exit_code() == ErrorKind::Invalid.exit_code();
         let default_kind = if is_usage { ErrorKind::Invalid } else { ErrorKind::Refused };
         let kind = (!error.has_default_kind || error.kind != default_kind).then_some(error.kind);
-        Self { message: error.message, next: error.advice, is_usage, kind }
+        let advice = error.advice.as_deref().and_then(Advice::to_sent);
+        Self { next: error.next_line(), message: error.message, is_usage, kind, advice }
     }
 }
 
 impl From<StoredError> for Error {
     fn from(stored: StoredError) -> Self {
         let error = if stored.is_usage { Self::usage(stored.message) } else { Self::new(stored.message) };
-        let error = error.with_advice(stored.next);
+        let error = match stored.advice {
+            Some(advice) => error.advise(advice),
+            None => error.with_next_line(stored.next.as_deref()),
+        };
         match stored.kind {
             Some(kind) => error.with_kind(kind),
             None => error,
@@ -146,6 +179,15 @@ impl From<StoredError> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_get_the_steps_of_the_advice_and_the_log_only_its_line() {
+        let error = Error::new("in use").advise(Advice::cluster(&["node", "standby", "a"]));
+        assert_eq!(Error::from(StoredError::from(error.clone())), error);
+        let recorded = StoredError::from(error.into_recorded());
+        assert_eq!(recorded.next.as_deref(), Some("node standby a"));
+        assert_eq!(recorded.advice, None);
+    }
 
     #[test]
     fn new_kind_keeps_the_exit_code() {

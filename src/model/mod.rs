@@ -1,6 +1,7 @@
 //! Basic types shared by all modules: quantities, identifiers, states and time. No behaviour beyond arithmetic and
 //! names.
 
+pub mod advice;
 pub mod backoff;
 pub mod copies;
 pub mod demo_build;
@@ -16,6 +17,7 @@ pub mod member;
 pub mod mutants;
 pub mod names;
 pub mod replica_event;
+pub mod shell;
 pub mod state;
 pub mod text;
 pub mod time;

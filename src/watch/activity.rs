@@ -26,8 +26,9 @@ pub fn of(NodeView { report, findings, .. }: &NodeView, name: &str) -> Option<Ho
 }
 
 /// Converts a finding for the API.
-pub fn problem(Finding { code, severity, subject, fact, rule, command, follows, .. }: Finding) -> HealthProblem {
+pub fn problem(Finding { code, severity, subject, fact, rule, advice, follows, .. }: Finding) -> HealthProblem {
     let follows = follows.map(|cause| build!(ProblemId { code: name_of(cause.code), subject: cause.subject }));
+    let command = advice.to_string();
     build!(HealthProblem { code: name_of(code), severity: name_of(severity), follows, subject, fact, rule, command })
 }
 

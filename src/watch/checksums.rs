@@ -4,6 +4,7 @@ use shimai_api::build;
 use shimai_api::view::ChecksumView;
 use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::checksums::ChecksumStatus;
+use shimai_model::advice::{Advice, StorageAction};
 
 /// The damage that was found in this node's part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,12 +71,14 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
 
 pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> {
     let SnapshotDamage { volume, snapshot, bad_blocks: bad, .. } = damage;
+    let delete = StorageAction::DeleteSnapshot { volume: volume.clone(), snapshot: snapshot.clone() };
+    let advice = Advice::from(delete).condition("if no such node will return");
     if damage.has_lost_checksums {
         return Some(Code::Snapshot.finding(
             volume,
             format!("the snapshot {snapshot} on {node} has lost checksums"),
             "a read of their blocks fails until a node that has those checksums is online",
-            format!("shimai snapshot delete {volume} {snapshot}    (if no such node will return)"),
+            advice,
         ));
     }
     let offset = damage.first_bad_offset?;
@@ -85,7 +88,7 @@ pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> 
             "the snapshot {snapshot} on {node} has damaged blocks that no node could heal: {bad}, the first at byte {offset}"
         ),
         "a read of such a block fails until a node that has it intact is online",
-        format!("shimai snapshot delete {volume} {snapshot}    (if no such node will return)"),
+        advice,
     ))
 }
 

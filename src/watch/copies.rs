@@ -6,6 +6,7 @@ mod tests;
 use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
 use shimai_control::split_brain::size;
+use shimai_model::advice::Advice;
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
 pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
@@ -99,7 +100,7 @@ pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Finding> {
             None if !copy.is_in_sync_set && !copy.is_asynchronous && status.in_sync_count() > 0 => (
                 format!("the copy on {node} is not in the in-sync set"),
                 "a copy joins the in-sync set when its resync has finished, and cannot take over before",
-                format!("shimai wait-sync {name}    (on {node})"),
+                Advice::command(&["wait-sync", name]).on(node),
             ),
             None => continue,
         };
@@ -120,11 +121,11 @@ fn record_problem(name: &str, status: &CopyStatus) -> Option<Finding> {
     let problem = status.problem.as_ref()?;
     let (rule, command) = if status.is_alone {
         let rule = "a node that was promoted outside the cluster connects to no other host";
-        (rule, "shimai cluster resume    (when the other members are back)".to_owned())
+        (rule, "shimai cluster resume    (when the other members are back)".into())
     } else if status.copies.is_empty() {
         let rule =
             "the hosts of a resource with more than two hosts or a quorum connect only after its first primary --force";
-        (rule, format!("shimai primary --force {name}    (once, on the node whose data to keep)"))
+        (rule, Advice::force_primary(name).note("once, on the node whose data to keep"))
     } else {
         ("the cluster's record of the copies decides which of them connect and which may serve", "shimai status".into())
     };
@@ -133,14 +134,13 @@ fn record_problem(name: &str, status: &CopyStatus) -> Option<Finding> {
 
 /// The next command for a copy that is not synchronized. For this node's own copy, the reason or the explanation of its
 /// disk or link has one.
-fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> String {
+fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> Advice {
     match &copy.node {
         node if copy.is_offline => format!(
-            "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume replace-copy {name} {node} NODE)"
-        ),
-        _ if copy.is_resyncing => format!("shimai wait-sync {name}"),
+            "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume replace-copy {name} {node} NODE)").into(),
+        _ if copy.is_resyncing => Advice::command(&["wait-sync", name]),
         node if *node != status.node => why_on(name, node),
-        _ => String::new(),
+        _ => Advice::default(),
     }
 }
 

@@ -103,7 +103,7 @@ pub struct Warning {
 impl Warning {
     fn of_finding(finding: &Finding) -> Self {
         let Finding { subject, fact, rule, .. } = finding.clone();
-        Self { subject, fact, rule, command: finding.remedy().map(str::to_owned) }
+        Self { subject, fact, rule, command: finding.remedy() }
     }
 
     fn to_finding(&self) -> Finding {

@@ -82,7 +82,9 @@ mod tests {
         assert_eq!(warning(100, 100, true), None);
         assert!(warning(90, 0, false).unwrap().fact.ends_with("is 90% full"));
         let inodes = warning(1, 95, false).unwrap();
-        assert!(inodes.fact.ends_with("95% of its inodes") && inodes.command.contains("grow data --size 15G"));
+        assert!(
+            inodes.fact.ends_with("95% of its inodes") && inodes.advice.to_string().contains("grow data --size 15G")
+        );
         assert_eq!(file_system_warning("data", GIB, &FileSystemView::default()), None);
         assert_eq!(advised_size(32 * MIB), "48M");
     }

@@ -7,6 +7,8 @@ use shimai_cluster::catalog::{
 };
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
+use shimai_model::advice::{Advice, StorageAction};
+use shimai_model::shell;
 
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
 pub fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
@@ -41,8 +43,9 @@ fn volume_line(volume: &VolumeView) -> String {
 pub fn unlisted_disks(pool: &PoolView) -> Option<String> {
     let (node, paths) = (&pool.node, pool.unlisted_disks.join(", "));
     let (directory, _) = pool.unlisted_disks.first()?.rsplit_once('/')?;
+    let command = shell::command(&["pool", "scan", directory]);
     Some(format!(
-        "{node} keeps disks that belong to no volume: {paths}; `shimai pool scan {directory}` there describes them; import or delete them"
+        "{node} keeps disks that belong to no volume: {paths}; `{command}` there describes them; import or delete them"
     ))
 }
 
@@ -164,7 +167,8 @@ pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
             name,
             format!("the volume is moving to the site of {node}"),
             "the Primary moves as soon as the copies of that site are connected and have every write",
-            format!("shimai volume move-site {name} {primary}    (only to cancel the change)"),
+            Advice::from(StorageAction::MoveSite { volume: name.into(), node: primary.into() })
+                .note("only to cancel the change"),
         )
     });
     volume.copies.iter().chain(&volume.diskless_hosts).filter_map(explain).chain(site_change).collect()

@@ -288,8 +288,9 @@ pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> Operation
 /// The form of an error in the management API.
 pub fn api_error(error: Error) -> ApiError {
     let exit_code = error.exit_code();
+    let next = error.next_line();
     let mut converted = ApiError::new(error.kind, error.message);
     converted.exit_code = exit_code;
-    converted.next = error.advice;
+    converted.next = next;
     converted
 }

@@ -8,6 +8,7 @@ use shimai_api::view::WhyView;
 use shimai_cluster::report::PlacementReport;
 use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_cluster::report::health::causes_first;
+use shimai_model::shell;
 
 use super::activity::problem;
 
@@ -30,12 +31,12 @@ pub struct Why {
 impl Why {
     /// Adds what `node` has found in its own replica. That replaces the summaries which only advise to ask that node.
     pub fn add_replica(&mut self, resource: &str, node: &str, found: Vec<Finding>) {
-        let this_query = why_on(resource, node);
-        self.health.retain(|it| found.is_empty() || it.command != this_query);
+        let this_query = why_on(resource, node).to_string();
+        self.health.retain(|it| found.is_empty() || it.advice.to_string() != this_query);
         for finding in found {
             // A replica does not say which peer a finding is about. One that has the remedy of an absent node ends with that.
             let absent = self.health.iter().filter(|it| matches!(it.code, Code::NodeUnreachable | Code::NodeStandby));
-            let nodes = Vec::from_iter(absent.filter(|it| it.command == finding.command).map(|it| &it.subject));
+            let nodes = Vec::from_iter(absent.filter(|it| it.remedy() == finding.remedy()).map(|it| &it.subject));
             self.details.push(finding.on_nodes(nodes));
         }
         self.checked.push(resource.to_owned());
@@ -68,20 +69,20 @@ impl Why {
     }
 
     /// The finding's next command, unless that is this query again, or the same one on an unreachable node.
-    fn next<'a>(&self, finding: &'a Finding) -> Option<&'a str> {
-        let this_query = self.name.as_ref().map(|name| format!("shimai why {name}"));
+    fn next(&self, finding: &Finding) -> Option<String> {
+        let this_query = self.name.as_ref().map(|name| shell::command(&["why", name]));
         let lost = finding.follows.as_ref().filter(|cause| cause.code == Code::NodeUnreachable);
-        let on_lost = lost.map(|node| why_on(&finding.subject, &node.subject));
-        finding.remedy().filter(|command| ![this_query.as_deref(), on_lost.as_deref()].contains(&Some(*command)))
+        let on_lost = lost.map(|node| why_on(&finding.subject, &node.subject).to_string());
+        finding.remedy().filter(|command| ![this_query.as_ref(), on_lost.as_ref()].contains(&Some(command)))
     }
 
     /// The text, in paragraphs. Consequences are indented below their cause, and do not repeat its command.
     pub fn text(&self) -> Vec<String> {
         let (findings, mut paragraphs, mut advised) = (self.findings(), Vec::new(), None);
         for finding @ Finding { subject, fact, rule, follows, .. } in &findings {
-            let next = self.next(finding).filter(|command| follows.is_none() || advised != Some(*command));
+            let next = self.next(finding).filter(|command| follows.is_none() || advised.as_ref() != Some(command));
             let mut lines = vec![format!("{subject}: {fact}"), format!("    rule: {rule}")];
-            lines.extend(next.map(|command| format!("    next: {command}")));
+            lines.extend(next.iter().map(|command| format!("    next: {command}")));
             if follows.is_some() {
                 paragraphs.push(format!("    - {}", lines.join("\n    ")));
             } else {

@@ -236,7 +236,7 @@ fn ext4_grows_by_the_printed_steps_where_it_cannot_grow_while_mounted() {
     let side = cluster.mounted();
     // With CAP_SYS_RESOURCE, the first command does it all.
     if let Err(refusal) = cluster.try_sh(side, "shimai volume grow data --size 64M") {
-        assert!(refusal.contains("`shimai resource disable data-mount --wait`"), "{refusal}");
+        assert!(refusal.contains("next: shimai resource disable data-mount --wait"), "{refusal}");
         let steps =
             cluster.sh(side, "shimai resource disable data-mount --wait; shimai volume grow data --size 64M 2>&1");
         assert!(

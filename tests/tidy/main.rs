@@ -3,6 +3,7 @@
 //! Most rules are a function from a path and a text to faults. One test runs it over the repository, and another shows
 //! that it finds an inserted fault.
 
+mod advice;
 mod cluster_layers;
 mod daemon_layers;
 mod destruction;

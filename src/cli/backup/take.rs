@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io::Stderr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::storage::output::in_backticks;
 use anyhow::{Context, Result, bail};
 use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
 use shimai_backup::encryption::read_recipients;
@@ -93,10 +94,10 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
         // A daemon before 0.5.0 does not know the field.
         Err(error) if error.kind == ErrorKind::Invalid && job.snapshot.is_some() => Ok(false),
         Err(error) if error.kind == ErrorKind::NotFound => {
-            bail!(Error::of(error.kind, error.message).with_advice(error.next))
+            bail!(Error::of(error.kind, error.message).with_next_line(error.next.as_deref()))
         }
         Err(error) if error.kind != ErrorKind::Unsupported => match &error.next {
-            Some(next) => bail!("{error}; see `shimai {next}`"),
+            Some(next) => bail!("{error}; see {}", in_backticks(next)),
             None => Err(error.into()),
         },
         _ => Ok(false),

@@ -10,6 +10,7 @@ use nix::sys::statvfs::statvfs;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::random::random_u64;
+use shimai_model::shell;
 
 use super::cleanup::Cleanup;
 use super::load::WRITTEN_BYTES;
@@ -222,7 +223,7 @@ impl DemoPair {
                 shimai.display(),
                 configuration_path(&self.directory).display(),
                 node.0,
-                self.node(node).run_dir().display()
+                shell::quote(&self.node(node).run_dir().to_string_lossy())
             )
         };
         tell!("Both nodes keep running; alice is Primary and serves {}", self.uri(ALICE));
@@ -232,7 +233,7 @@ impl DemoPair {
         tell!("To stop them:");
         tell!("  {}", command(ALICE, "shutdown"));
         tell!("  {}", command(BOB, "shutdown"));
-        tell!("  rm -r {}", self.directory.display());
+        tell!("  rm -r {}", shell::quote(&self.directory.to_string_lossy()));
     }
 }
 

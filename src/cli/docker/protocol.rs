@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::storage::output::in_backticks;
 use serde::Deserialize;
 use shimai_api::{ApiError, ErrorKind};
 
@@ -70,7 +71,7 @@ impl Call {
 pub(super) fn describe_error(error: &ApiError) -> String {
     let message = translated(&error.message).trim_end().replace('\n', "; ");
     match &error.next {
-        Some(command) => format!("{message} (next: `shimai {command}`)"),
+        Some(next) => format!("{message} (next: {})", in_backticks(next)),
         None => message,
     }
 }

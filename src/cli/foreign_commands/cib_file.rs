@@ -8,6 +8,7 @@ use shimai_cluster::commands::DRY_RUN;
 use shimai_cluster::commands::foreign::edit_cib;
 use shimai_io::files;
 use shimai_model::encoding::decode;
+use shimai_model::shell;
 
 use crate::arguments::Common;
 use crate::client::run_manager_command;
@@ -16,8 +17,8 @@ use crate::import::with_installed_agents;
 use crate::json;
 
 fn read(file: &str) -> anyhow::Result<String> {
-    let bytes =
-        files::read(file).with_context(|| format!("cannot read {file}; create it with `shimai cluster cib {file}`"))?;
+    let command = shell::command(&["cluster", "cib", file]);
+    let bytes = files::read(file).with_context(|| format!("cannot read {file}; create it with `{command}`"))?;
     decode(&bytes).into_text().with_context(|| format!("cannot read {file}"))
 }
 

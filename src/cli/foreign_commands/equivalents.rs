@@ -1,13 +1,12 @@
 //! The commands of Pacemaker and Corosync that shimai does not have, and what to run instead. The syntax of the patterns is in
 //! `pattern`.
 
-use shimai_cluster::commands::foreign::quote_word;
-
 use super::pattern::Match;
 use super::reasons::{
     ARBITER, DESTROY, JOIN, NO_BACKUP, NO_COROSYNC, NO_EDITOR, NO_FEATURE, NO_PASSWORD, NO_RESTORE, ONE_SERVICE,
     OTHER_NAME, OUTDATED_CIB, PARTIAL_PUSH, SETUP,
 };
+use shimai_model::shell;
 
 /// Why a command is refused, and the command that does its work.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +58,7 @@ pub(super) const EQUIVALENTS: &[(&str, &str, &str)] = &[
 pub(super) fn find(words: &[String]) -> Option<Equivalent> {
     EQUIVALENTS.iter().find_map(|(pattern, why, next)| {
         let filled = Match::of(pattern, words)?.fill(next);
-        Some(Equivalent { why, next: Vec::from_iter(filled.iter().map(|word| quote_word(word))).join(" ") })
+        Some(Equivalent { why, next: shell::join(&filled) })
     })
 }
 

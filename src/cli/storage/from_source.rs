@@ -18,6 +18,7 @@ use shimai_backup::import::{CopyError, ImageFormat, OpenImport, Report, Source, 
 use shimai_backup::requests::{DaemonRequest, RestoreCommand, RestoreProgress};
 use shimai_backup::room::PoolIsFull;
 use shimai_cluster::catalog::format_size;
+use shimai_model::shell;
 use shimai_model::text::single_line;
 
 use super::arguments::parse_snapshot;
@@ -198,8 +199,8 @@ impl Import<'_> {
         if !is_missing || parse_snapshot(&snapshot).is_err() {
             return self.refusal(why);
         }
-        let name = &self.asked.name;
-        self.refusal(&format!("there is no such file; to copy a snapshot, run `shimai volume clone {snapshot} {name}`"))
+        let command = shell::command(&["volume", "clone", &snapshot, &self.asked.name]);
+        self.refusal(&format!("there is no such file; to copy a snapshot, run `{command}`"))
     }
 
     /// Opens the source, and checks it against the command line.

@@ -8,7 +8,7 @@ mod from_backup;
 mod from_source;
 mod mount;
 mod original_directory;
-mod output;
+pub(crate) mod output;
 mod request;
 pub(super) mod saved;
 mod scan;

@@ -8,6 +8,7 @@ use shimai_api::view::{
 use shimai_api::{Action, ApiError, OperationQuery, Reply, Request};
 use shimai_cluster::catalog::{format_interval, format_size};
 use shimai_io::date::date;
+use shimai_model::advice::BEFORE_NOTES;
 use shimai_model::text::table;
 
 use super::arguments::Format;
@@ -62,6 +63,14 @@ pub(super) fn print_error(error: &ApiError, format: Format) -> u8 {
     let _ = writeln!(std::io::stderr(), "shimai: {}", translated(&error.message));
     error.next.iter().for_each(|next| remark!("next: shimai {next}"));
     error.exit_code.max(1)
+}
+
+/// The `next` of an error for use inside a sentence. Its notes follow the backticks, because they are not to be pasted.
+pub(crate) fn in_backticks(next: &str) -> String {
+    match next.split_once(BEFORE_NOTES) {
+        Some((command, notes)) => format!("`shimai {command}` {notes}"),
+        None => format!("`shimai {next}`"),
+    }
 }
 
 fn items<T>(list: &List<T>) -> &[T] {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use shimai_api::view::{ExportView, PoolKind, ScheduleView, StorageView, VolumeView};
 use shimai_cluster::catalog::format_interval;
+use shimai_model::shell;
 
 const HEADING: &str = "
 # `config load` does not create the following pools, volumes and schedules. On a new cluster, create them first.
@@ -51,7 +52,7 @@ fn volume(volume: &VolumeView) -> Vec<String> {
     // The view masks the secret, and only an adopted volume has a checksum disk.
     let options = volume.options.iter().map(|(key, value)| (key.rsplit('.').next().unwrap_or(key), value));
     for (key, value) in options.filter(|(key, _)| !["shared-secret", "cram-hmac-alg", "checksum-disk"].contains(key)) {
-        create += &format!(" {key}={}", quoted(value));
+        create += &format!(" {key}={}", shell::quote(value));
     }
     let remote = volume.copies.iter().filter(|copy| copy.is_asynchronous).map(|copy| (copy, "--async"));
     let hosts = remote.chain(volume.diskless_hosts.iter().map(|host| (host, "--diskless")));
@@ -90,12 +91,5 @@ fn schedule(schedule: &ScheduleView) -> String {
 
 /// A command-line option, once for each value.
 fn option(name: &str, values: impl IntoIterator<Item: ToString>) -> String {
-    values.into_iter().map(|value| format!(" --{name} {}", quoted(&value.to_string()))).collect()
-}
-
-fn quoted(value: &str) -> String {
-    match value.chars().all(|it| it.is_ascii_alphanumeric() || "/._-,:".contains(it)) {
-        true => value.to_owned(),
-        false => format!("'{}'", value.replace('\'', r"'\''").replace(char::is_control, " ")),
-    }
+    values.into_iter().map(|value| format!(" --{name} {}", shell::quote(&value.to_string()))).collect()
 }

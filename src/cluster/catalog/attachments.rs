@@ -10,7 +10,6 @@
 //!
 //! Not here: the attachments that do not need the role (`forwarded_attachments`).
 
-use super::advice::StorageAction;
 use super::change::check_managed;
 use super::change_copies::{volume_for_new_host, will_leave};
 use super::create::{check_node, check_schedulable};
@@ -25,6 +24,7 @@ use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 
 /// The longest owner: a Kubernetes namespace, a slash and the name of a pod.
@@ -90,7 +90,7 @@ fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &Node
 /// Checks that the scheduler can make a node the Primary of a volume, once the node is a host.
 pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), Error> {
     let (state, volume, configuration) = (edit.state, edit.catalog.volume(name)?, edit.configuration());
-    let refuse = |message: String, next: String| Err(Error::new(message).next(next));
+    let refuse = |message: String, advice: Advice| Err(Error::new(message).advise(advice));
     let stopping = volume.operation.as_ref().filter(|it| it.kind != OperationKind::Grow);
     if let Some(operation) = stopping.filter(|it| it.nodes.contains_key(node) || volume.copies.is_empty()) {
         return Err(Error::busy(name, operation.kind.command()).transient());
@@ -98,20 +98,23 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
     check_schedulable(state, &configuration, node)?;
     check_managed(edit, name, volume)?;
     if let Some(id) = volume_service(&configuration, name).and_then(|it| effective::disabled(&configuration, &it)) {
-        return refuse(format!("{name} is disabled, so no node serves it"), format!("resource enable {id}"));
+        return refuse(
+            format!("{name} is disabled, so no node serves it"),
+            Advice::cluster(&["resource", "enable", &id]),
+        );
     }
     if let Some(id) = promotion_ban(state, name, node, edit.now) {
         let message = format!("{node} cannot serve {name}: the constraint {id} forbids its promotion there");
-        return refuse(message, format!("constraint remove {id}"));
+        return refuse(message, Advice::cluster(&["constraint", "remove", &id]));
     }
     if is_asynchronous(state, name, node) {
         let message = format!("{node} cannot serve {name}: it is outside the serving site");
-        return refuse(message, StorageAction::MoveSite { volume: name, node }.into());
+        return refuse(message, StorageAction::MoveSite { volume: name.into(), node: node.into() }.into());
     }
     if volume.copies.contains_key(node) && super::has_lost_disk(state, name, node) {
         return refuse(
             format!("{node} cannot serve {name}: its disk is detached or has failed"),
-            format!("why {name}"),
+            Advice::command(&["why", name]),
         );
     }
     let is_replaced = stopping.is_some_and(|it| it.nodes.values().any(|new| new.replaces.as_deref() == Some(node)));
@@ -122,7 +125,7 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
     } else {
         return Ok(());
     };
-    refuse(message, format!("why {name}")).map_err(Error::transient)
+    refuse(message, Advice::command(&["why", name])).map_err(Error::transient)
 }
 
 /// Refuses a change that would take the role from a node whose attachment needs it, if `affects` accepts that node.
@@ -200,7 +203,7 @@ pub fn record_formatted(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), 
     let volume = edit.volume(name)?;
     if volume.attachment.as_ref().is_none_or(|it| it.id != id) {
         let message = format!("cannot record that {name} is formatted: the attachment has ended in the meantime");
-        return Err(Error::new(message).next(StorageAction::Attach { volume: name }));
+        return Err(Error::new(message).advise(StorageAction::Attach { volume: name.into() }));
     }
     volume.awaits_format = false;
     Ok(())

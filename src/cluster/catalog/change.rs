@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use super::absent_hosts::{check_enough_take_part, check_record_can_restart, dispensable_failed_copies, lost_primary};
 use super::advance::{advance_new, replaced_copy, undo};
-use super::advice::StorageAction;
 use super::attachments::{check_not_attached, check_not_pinned};
 use super::change_copies::check_no_copy_leaves;
 use super::copy_health::{check_file_exists, has_disk_problem, has_failed_copy};
@@ -31,6 +30,7 @@ use super::{
 use crate::configuration::Configuration;
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 
 /// The first minor number for a copy that moves to a node where its own is taken. It is above those of new volumes.
@@ -161,7 +161,11 @@ pub fn plan_replace(
     check_node(state, node)?;
     if volume.is_multi_copy && !volume.copies.contains_key(node) {
         let message = format!("{node} has no copy of {name}; to move a copy there, replace that copy");
-        return Err(Error::usage(message).next(StorageAction::ReplaceCopy { volume: name, old: "OLD", node }));
+        return Err(Error::usage(message).advise(StorageAction::ReplaceCopy {
+            volume: name.into(),
+            old: "OLD".into(),
+            node: node.into(),
+        }));
     }
     let Some((old_node, copy)) = replaced_copy(state, &volume, node) else {
         let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -302,7 +306,7 @@ pub(super) fn check_no_foreign_users(edit: &Edit<'_>, name: &str, volume: &Volum
     let users = resources::foreign_users(&edit.configuration(), name, volume);
     if !users.is_empty() {
         let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
-        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
+        return Err(Error::of(ErrorKind::InUse, message).advise(resources::delete_advice(&users)));
     }
     Ok(())
 }
@@ -410,17 +414,13 @@ pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume
     }
     // The health does not show the maintenance of a node that is offline.
     if let Some((node, _)) = volume.hosts().find(|(node, _)| resources::has_flag(configuration, node, "maintenance")) {
-        let message = format!(
-            "the cluster cannot stop {name} while {node} is in maintenance; run `shimai node unmaintenance {node}`"
-        );
-        return Err(Error::new(message));
+        let message = format!("the cluster cannot stop {name} while {node} is in maintenance");
+        return Err(Error::new(message).advise(Advice::cluster(&["node", "unmaintenance", node])));
     }
     let own = resources::own_services(configuration, name, volume);
     if let Some(service) = own.iter().find_map(|id| crate::configuration::tree::frozen_root(configuration, id)) {
-        let message = format!(
-            "the cluster cannot stop {name} while {service} is frozen; run `shimai service unfreeze {service}`"
-        );
-        return Err(Error::new(message));
+        let message = format!("the cluster cannot stop {name} while {service} is frozen");
+        return Err(Error::new(message).advise(Advice::cluster(&["service", "unfreeze", service])));
     }
     let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");
     Err(Error::new(message).next("status"))

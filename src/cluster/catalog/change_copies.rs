@@ -4,7 +4,6 @@
 
 use super::absent_hosts::check_record_can_restart;
 use super::advance::advance_new;
-use super::advice::StorageAction;
 use super::attachments::check_not_pinned;
 use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
 use super::copy_health::check_file_exists;
@@ -20,6 +19,7 @@ use super::{
 };
 use crate::state::ClusterState;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::copies::CopySet;
 use shimai_model::error_kind::ErrorKind;
 
@@ -158,10 +158,10 @@ fn check_replaceable(name: &str, volume: &Volume, set: &CopySet, old: &str) -> R
         return Err(no_host(name, old));
     }
     if let Some((other, new)) = set.hosts.iter().find_map(|(node, host)| Some((node, host.replaced_by.as_ref()?))) {
-        let message = format!(
-            "the copy of {name} on {other} is being replaced by one on {new}; wait for that, or cancel it with `shimai volume remove-copy {name} {new}`"
-        );
-        return Err(Error::new(message).next(show(name)));
+        let message =
+            format!("the copy of {name} on {other} is being replaced by one on {new}; wait for that, or cancel it");
+        let cancel = StorageAction::RemoveCopy { volume: name.into(), node: new.into() };
+        return Err(Error::new(message).advise(Advice::from(cancel).note("only to cancel the change")));
     }
     Ok(())
 }
@@ -216,7 +216,11 @@ fn plan_change_of_rules(edit: &Edit<'_>, name: &str, volume: &Volume, operation:
 pub fn check_site_is_known(state: &ClusterState, name: &str, old: &str) -> Result<(), Error> {
     if copy_set(state, name).is_some_and(|set| set.hosts.values().any(|host| host.site != set.site)) {
         let message = format!("{name} has several sites, so the cluster cannot choose a node for the copy on {old}");
-        return Err(Error::new(message).next(StorageAction::ReplaceCopy { volume: name, old, node: "NODE" }));
+        return Err(Error::new(message).advise(StorageAction::ReplaceCopy {
+            volume: name.into(),
+            old: old.into(),
+            node: "NODE".into(),
+        }));
     }
     Ok(())
 }
@@ -236,8 +240,8 @@ pub fn choose_replacement(edit: &Edit<'_>, name: &str, old: &str, offers: &NodeO
         }
         let reasons: String = objections.iter().flat_map(|it| ["\n", it.message.as_str()]).collect();
         let message = format!("no other node can take the copy of {name} on {old}");
-        let next = objections.iter().find_map(|it| it.advice.clone());
-        return Err(Error::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
+        let advice = objections.iter().find_map(|it| it.advice.as_deref().cloned());
+        return Err(Error::new(message + &reasons).advise(advice.unwrap_or_else(|| "shimai cluster token".into())));
     };
     Ok(NewCopy { node, replaces: Some(old.into()), ..NewCopy::default() })
 }
@@ -279,7 +283,7 @@ fn check_enough_remain(
     let staying = || set.hosts.iter().filter(|(_, host)| !host.is_leaving && host.replaced_by.is_none());
     let in_site = |is_diskless| staying().filter(move |(_, it)| it.site == site && it.is_diskless == is_diskless);
     let (copies, diskless) = (in_site(false).count(), in_site(true).count());
-    let refuse = |message: String, next: String| Err(Error::new(message).next(next));
+    let refuse = |message: String, advice: Advice| Err(Error::new(message).advise(advice));
     // A blank copy cannot stand in for one that has the data.
     let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
     // A volume with one copy must be able to give up a second one that was never filled, and a replacement that is lost.
@@ -290,15 +294,16 @@ fn check_enough_remain(
     let may_leave_one = volume.is_multi_copy && is_dispensable;
     if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() + usize::from(may_leave_one) < 2 {
         let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
-        return refuse(message, format!("volume replace-copy {name} {node} NODE"));
+        let replace = StorageAction::ReplaceCopy { volume: name.into(), old: node.into(), node: "NODE".into() };
+        return refuse(message, replace.into());
     }
     if copies == 0 && site == set.site {
         let message = format!("cannot remove the copy of {name} on {node}: it is the last one in the serving site");
-        return refuse(message, format!("volume move-site {name} NODE"));
+        return refuse(message, StorageAction::MoveSite { volume: name.into(), node: "NODE".into() }.into());
     }
     if let Some((host, _)) = in_site(true).next().filter(|_| copies == 0) {
         let message = format!("cannot remove the copy of {name} on {node}: the diskless host {host} needs it");
-        return refuse(message, format!("volume remove-copy {name} {host}"));
+        return refuse(message, StorageAction::RemoveCopy { volume: name.into(), node: host.to_string() }.into());
     }
     if site != set.site {
         return Ok(());
@@ -308,7 +313,7 @@ fn check_enough_remain(
         let message = format!(
             "cannot remove the copy of {name} on {node}: the quorum options need {configured} copies, and {copies} would remain"
         );
-        return refuse(message, format!("volume set {name} quorum= quorum-minimum-redundancy="));
+        return refuse(message, Advice::command(&["volume", "set", name, "quorum=", "quorum-minimum-redundancy="]));
     }
     let good = Holding::of_volume(state, name, volume).good_nodes();
     if good.contains(&node) && check_file_exists(state, name, node).is_ok() {
@@ -322,7 +327,7 @@ fn check_enough_remain(
         let message = format!(
             "cannot remove the copy of {name} on {node}: {needed} other copies must be online and in sync, but only {left} are"
         );
-        return refuse(message, format!("why {name}"));
+        return refuse(message, Advice::command(&["why", name]));
     }
     Ok(())
 }
@@ -338,9 +343,9 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
     let Some(mut set) = copy_set(state, name).filter(|set| set.hosts.values().any(|it| it.site != set.site)).cloned()
     else {
         let message = format!("{name} has only one site; give it an asynchronous copy first");
-        return Err(Error::usage(message).next(StorageAction::AddCopy {
-            volume: name,
-            node: "NODE",
+        return Err(Error::usage(message).advise(StorageAction::AddCopy {
+            volume: name.into(),
+            node: "NODE".into(),
             is_asynchronous: true,
         }));
     };

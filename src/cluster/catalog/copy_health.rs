@@ -6,6 +6,7 @@ use super::{Identity, Volume, has_reached, holder, is_asynchronous, is_in_sync, 
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::state::DiskState;
 
 /// Whether the disk on a node is known not to be UpToDate, or may be missing because the node has joined again.
@@ -81,9 +82,11 @@ pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) ->
 pub(super) fn lost_file_error(state: &ClusterState, name: &str, node: &str) -> Error {
     let message =
         format!("the disk file of {name} on {node} was removed or replaced; move it back, or replace that disk first");
-    Error::new(message).next(match state.catalog().volumes.get(name) {
-        Some(volume) if volume.copies.len() == 1 => format!("volume add-copy {name} NODE"),
-        _ => format!("volume replace-disk {name} {node}"),
+    Error::new(message).advise(match state.catalog().volumes.get(name) {
+        Some(volume) if volume.copies.len() == 1 => {
+            StorageAction::AddCopy { volume: name.into(), node: "NODE".into(), is_asynchronous: false }
+        }
+        _ => StorageAction::ReplaceDisk { volume: name.into(), node: node.into() },
     })
 }
 

@@ -20,6 +20,7 @@ use super::{
 use crate::scheduler::effective::copies::ColocatedVolume;
 use crate::state::ClusterState;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 /// How far a node is with giving up one volume.
 #[derive(Debug)]
@@ -144,7 +145,7 @@ pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &
     if let Some(source) = sources.first().filter(|_| sources.iter().all(is_in_standby)) {
         let message =
             format!("the new copy of {name} cannot be filled while {source}, which has the data, is in standby");
-        return Err(Error::new(message).next(format!("node unstandby {source}")));
+        return Err(Error::new(message).advise(Advice::cluster(&["node", "unstandby", source])));
     }
     if has_failed_copy(state, name, node) {
         let message = format!("the new copy of {name} on {node} has failed");

@@ -5,11 +5,11 @@
 
 use core::net::IpAddr;
 
-use super::advice::StorageAction;
 use super::writers::record_writer;
 use super::{Catalog, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of exports of one volume. Every change of a volume sends its whole record through the log.
@@ -63,7 +63,9 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
     }
     if old.is_none() && volume.exports.len() >= EXPORTS_MAX {
         let message = format!("{name} already has {EXPORTS_MAX} exports, which is the limit");
-        return Err(Error::new(message).next(StorageAction::Unexport { volume: name, client: "CLIENT" }));
+        return Err(
+            Error::new(message).advise(StorageAction::Unexport { volume: name.into(), client: "CLIENT".into() })
+        );
     }
     if !export.is_read_only {
         record_writer(edit, name)?;
@@ -125,7 +127,8 @@ fn fence_writer(edit: &mut Edit<'_>, name: &str, client: &str) -> Result<(), Err
 pub fn forget_client(edit: &mut Edit<'_>, client: &str) -> Result<(), Error> {
     if let Some((name, _)) = edit.catalog.volumes.iter().find(|(_, volume)| volume.exports.contains_key(client)) {
         let message = format!("{name} is still exported to {client}; remove that export first");
-        return Err(Error::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client }));
+        return Err(Error::of(ErrorKind::InUse, message)
+            .advise(StorageAction::Unexport { volume: name.into(), client: client.into() }));
     }
     if edit.catalog.export_clients.remove(client).is_none() {
         return Err(Error::of(ErrorKind::NotFound, format!("the cluster knows no client {client:?}")));
@@ -195,5 +198,6 @@ fn check_other_exports(name: &str, volume: &Volume, client: &str, is_shared: boo
     let message = format!(
         "{name} is exported to {other} for writing; remove that export, add --read-only, or export it to both with --shared"
     );
-    Err(Error::of(ErrorKind::InUse, message).next(StorageAction::Unexport { volume: name, client: other }))
+    Err(Error::of(ErrorKind::InUse, message)
+        .advise(StorageAction::Unexport { volume: name.into(), client: other.into() }))
 }

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 
 use super::{Disk, Edit, MountState, Volume, history_id, holder, is_in_sync, mount_service};
 use crate::agents::{AgentClass, AgentName, Native};
-use crate::configuration::option_value::quoted;
 use crate::configuration::{Configuration, ServiceKind, tree};
 use crate::state::ClusterState;
 use shimai_model::Error;
+use shimai_model::shell;
 
 /// The types that the cluster creates, grows and tells apart.
 const TYPES: [&str; 2] = ["ext4", "xfs"];
@@ -118,7 +118,7 @@ fn update_mounts(
         if mount.fs == fs && mount.options == options {
             continue;
         }
-        commands.push(format!("resource update {} fstype={fs} options={}", mount.id, quoted(&options)));
+        commands.push(format!("resource update {} fstype={fs} options={}", mount.id, shell::quote(&options)));
         if let Some(record) = record.as_mut().filter(|_| mount.id == mount_service(name)) {
             record.options = Some(options).filter(|it| !it.is_empty());
         }

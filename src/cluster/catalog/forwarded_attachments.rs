@@ -8,7 +8,6 @@
 //!
 //! Not here: enforcing that on the Primary (`forwarding_gate`).
 
-use super::advice::StorageAction;
 use super::attachments::check_owner;
 use super::create::{check_node, is_finished};
 use super::forwarding_gate::snapshot_routes;
@@ -18,6 +17,7 @@ use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
 
@@ -99,19 +99,19 @@ fn check_no_rival(name: &str, volume: &Volume, node: &str, purpose: Purpose<'_>)
         return Err(Writer::Attachment(writer).refusal(name));
     }
     let (source, is_transient) = (&writer.node, volume.attachments().any(|it| it.detach.is_some()));
-    let (message, next) = match (purpose, volume.incoming().map(|it| &it.node)) {
+    let (message, detach) = match (purpose, volume.incoming().map(|it| &it.node)) {
         (Purpose::Writer, _) if source != node => (
             format!("{name} is attached on {source}; detach it first, or add --incoming for a live migration"),
-            StorageAction::Detach { volume: name, snapshot: None, from: Some(source) },
+            StorageAction::Detach { volume: name.into(), snapshot: None, from: Some(source.into()) },
         ),
         // This includes a migration back to the writer, which the other attachment could replace at any moment.
         (Purpose::Incoming, Some(target)) if target != node => (
             format!("{name} is attached on {source} and on {target}; detach the one that is not in use"),
-            StorageAction::Detach { volume: name, snapshot: None, from: Some("NODE") },
+            StorageAction::Detach { volume: name.into(), snapshot: None, from: Some("NODE".into()) },
         ),
         _ => return Ok(()),
     };
-    Err(Error::of(ErrorKind::InUse, message).next(next).transient_if(is_transient))
+    Err(Error::of(ErrorKind::InUse, message).advise(detach).transient_if(is_transient))
 }
 
 fn check_is_available(edit: &Edit<'_>, name: &str) -> Result<(), Error> {
@@ -121,9 +121,8 @@ fn check_is_available(edit: &Edit<'_>, name: &str) -> Result<(), Error> {
         return Err(Error::busy(name, operation.kind.command()).transient());
     }
     if let Some(id) = edit.state.configuration().and_then(|it| effective::disabled(it, &volume_service(it, name)?)) {
-        return Err(
-            Error::new(format!("{name} is disabled, so no node serves it")).next(format!("resource enable {id}"))
-        );
+        return Err(Error::new(format!("{name} is disabled, so no node serves it"))
+            .advise(Advice::cluster(&["resource", "enable", &id])));
     }
     Ok(())
 }
@@ -153,7 +152,7 @@ pub fn check_options(name: &str, volume: &Volume) -> Result<(), Error> {
     if volume.has_asynchronous_protocol()
         && let Some(writer) = volume.attachment.as_ref().filter(|it| it.forwarding.is_some())
     {
-        return Err(needs_protocol_c(name).next(detach_command(name, writer)));
+        return Err(needs_protocol_c(name).advise(detach_command(name, writer)));
     }
     Ok(())
 }
@@ -179,7 +178,11 @@ fn admit_snapshot(edit: &Edit<'_>, name: &str, snapshot: &str, node: &str) -> Re
 }
 
 pub(super) fn reader_refusal(name: &str, attachment: &Attachment) -> Error {
-    let detach = StorageAction::Detach { volume: name, snapshot: attachment.snapshot(), from: Some(&attachment.node) };
+    let detach = StorageAction::Detach {
+        volume: name.into(),
+        snapshot: attachment.snapshot().map(Into::into),
+        from: Some(attachment.node.clone()),
+    };
     attachment_refusal(&attached_name(name, attachment.snapshot()), attachment, detach.into())
 }
 
@@ -263,7 +266,7 @@ pub(super) fn check_devices_can_grow(name: &str, volume: &Volume) -> Result<(), 
     let message = format!(
         "the ublk device of {name} on {node} cannot grow before Linux 6.16; detach it first, and use the front end nbd to grow a device that is in use"
     );
-    Err(Error::of(ErrorKind::InUse, message).next(detach_command(name, fixed)))
+    Err(Error::of(ErrorKind::InUse, message).advise(detach_command(name, fixed)))
 }
 
 /// Makes the attachment `id` the writer, if it is still the incoming one.

@@ -203,7 +203,7 @@ pub fn end_requests(edit: &mut Edit<'_>) {
 /// Records the result of a request, unless it has one.
 pub fn end_request(edit: &mut Edit<'_>, id: u64, result: Result<(), Error>) {
     if let Some(record) = edit.catalog.requests.iter_mut().find(|it| it.id == id && it.ended.is_none()) {
-        (record.ended, record.obstacle, record.error) = (Some(edit.now), None, result.err());
+        (record.ended, record.obstacle, record.error) = (Some(edit.now), None, result.err().map(Error::into_recorded));
     }
 }
 

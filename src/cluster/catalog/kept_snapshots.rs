@@ -9,7 +9,6 @@
 
 use super::absent_hosts::{check_record_can_restart, defer_restart, dispensable_failed_copies};
 use super::advance::{new_copies, node_list, seed_grant};
-use super::advice::StorageAction;
 use super::change::{begin, check_managed, check_no_foreign_users, idle_volume, prepared, successor};
 use super::change_copies::will_leave;
 use super::resync_snapshots::is_resync_snapshot;
@@ -21,6 +20,7 @@ use super::{
 };
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
 
 /// The size of the blank disks that replace the copies.
@@ -42,7 +42,9 @@ pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) ->
     let volume = idle_volume(edit, name)?;
     if volume.mount.is_some() || volume.vip.is_some() {
         let message = format!("cannot keep the snapshots of {name} while it has a mount or a virtual IP");
-        return Err(Error::of(ErrorKind::InUse, message).next(StorageAction::RemoveMountAndAddress { volume: name }));
+        return Err(
+            Error::of(ErrorKind::InUse, message).advise(StorageAction::RemoveMountAndAddress { volume: name.into() })
+        );
     }
     check_no_foreign_users(edit, name, &volume)?;
     check_managed(edit, name, &volume)?;

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::advice::StorageAction;
 use super::change_copies::check_site_is_known;
 use super::copy_health::has_failed_copy;
 use super::create::check_node;
@@ -14,6 +13,7 @@ use crate::state::ClusterState;
 use crate::state::catalog::members::{Absence, MemberRecord, current_record};
 use crate::status::Timestamp;
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
 
 /// How long a new leader observes a loss itself before it relies on the recorded time. After a power failure the nodes start
@@ -79,7 +79,7 @@ pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) ->
         MemberState::Leaving => record.absence = Some(Absence::Leaving),
         MemberState::Gone if is_online(state, node) => {
             let message = format!("{node} is online, so it is not gone");
-            return Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Leaving }));
+            return Err(Error::new(message).advise(StorageAction::SetLeaving { node: node.into() }));
         }
         MemberState::Gone => record.absence = Some(Absence::Gone),
     }
@@ -103,7 +103,7 @@ pub(super) fn check_stays(state: &ClusterState, node: &str) -> Result<(), Error>
         return Ok(());
     };
     let message = format!("{node} has the state {found}, so it gives up its volumes");
-    Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }))
+    Err(Error::new(message).advise(StorageAction::SetStoring { node: node.into() }))
 }
 
 /// Refuses a new copy on a node whose state allows none.
@@ -111,7 +111,7 @@ pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Error
     check_stays(state, node)?;
     if current_record(state, node).is_attach_only {
         let message = format!("{node} only attaches volumes, and gets no copies");
-        return Err(Error::new(message).next(StorageAction::SetNodeState { node, state: MemberState::Storing }));
+        return Err(Error::new(message).advise(StorageAction::SetStoring { node: node.into() }));
     }
     let nodes = state.configuration().into_iter().flat_map(|it| &it.nodes);
     let mut checked = nodes

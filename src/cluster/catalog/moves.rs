@@ -1,14 +1,14 @@
 //! Plans `volume move`.
 
-use super::advice::StorageAction;
 use super::attachments::{check_can_serve, check_not_pinned};
 use super::create::check_node;
 use super::{Edit, holder, volume_service};
-use crate::configuration::option_value::quoted;
 use crate::configuration::tree;
 use crate::state::ClusterState;
 use crate::state::differences::{VerifyDifferences, reported_differences};
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
+use shimai_model::shell;
 
 /// Plans `volume move`, as a temporary constraint. It changes nothing if the node is the Primary already.
 ///
@@ -27,7 +27,11 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
     check_not_pinned(state, name, |_| true)?;
     let Some(root) = root_of(state, name).filter(|_| volume.host(node).is_some()) else {
         let message = format!("cannot move {name} to {node}, which has no copy of it; add a copy or a diskless host");
-        return Err(Error::new(message).next(StorageAction::AddCopy { volume: name, node, is_asynchronous: false }));
+        return Err(Error::new(message).advise(StorageAction::AddCopy {
+            volume: name.into(),
+            node: node.into(),
+            is_asynchronous: false,
+        }));
     };
     check_can_serve(edit, name, node)?;
     if holder(state, name) != Some(node) {
@@ -36,7 +40,10 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
     if !is_forced {
         check_copies_agree(state, name, node)?;
     }
-    edit.configure(&format!("resource move {root} {} --promoted", quoted(node)), &format!("volume move {name} {node}"))
+    edit.configure(
+        &format!("resource move {root} {} --promoted", shell::quote(node)),
+        &format!("volume move {name} {node}"),
+    )
 }
 
 /// Refuses to make a node the Primary in place of another while a verify has found that the copies differ.

@@ -7,7 +7,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::advice::StorageAction;
 use super::change_copies::will_leave;
 use super::copy_set::site_minimum;
 use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
@@ -19,6 +18,7 @@ use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::voting::ZONE_ATTRIBUTE;
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
 
 /// The nodes that could take a disk of one volume.
@@ -147,12 +147,16 @@ pub(super) fn diskless_objection(state: &ClusterState, name: &str, node: &str) -
         let message = format!(
             "{node} has {name} attached without a copy, and can get one only after `shimai volume detach {name}`; an attachment with --migratable does not prevent that"
         );
-        return Error::new(message).next(StorageAction::Detach { volume: name, snapshot: None, from: Some(node) });
+        return Error::new(message).advise(StorageAction::Detach {
+            volume: name.into(),
+            snapshot: None,
+            from: Some(node.into()),
+        });
     }
     let message = format!(
         "{node} is a diskless host of {name}, and can get a copy only after `shimai volume remove-copy {name} {node}`"
     );
-    Error::new(message).next(StorageAction::RemoveCopy { volume: name, node })
+    Error::new(message).advise(StorageAction::RemoveCopy { volume: name.into(), node: node.into() })
 }
 
 /// Why each host of a volume cannot take the copy on `old`. The advice to free a diskless host comes only if that can help.
@@ -273,12 +277,13 @@ fn too_few_nodes(name: &str, copies: usize, found: usize, objections: &[Error]) 
         (_, true) => format!("cannot create {name}: {copies} copies need {copies} nodes, and the cluster has {found}"),
         (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
     };
-    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.advice.clone());
+    let advice =
+        objections.first().map_or_else(|| Some(Box::new("shimai cluster token".into())), |first| first.advice.clone());
     let kind = [ErrorKind::NoSpace, ErrorKind::Unavailable]
         .into_iter()
         .find(|kind| objections.iter().any(|it| it.kind == *kind));
     match kind {
-        Some(kind) => Error::of(kind, message).with_advice(next),
-        None => Error::new(message).with_advice(next),
+        Some(kind) => Error::of(kind, message).with_advice(advice),
+        None => Error::new(message).with_advice(advice),
     }
 }

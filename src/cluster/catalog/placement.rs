@@ -10,7 +10,7 @@ use crate::scheduler::{Scheduler, effective};
 use crate::state::ClusterState;
 use crate::status::{Status, Timestamp};
 use shimai_model::Error;
-use shimai_model::error_kind::ErrorKind;
+use shimai_model::advice::Advice;
 
 /// Refuses to change the site of a multi-copy volume to that of `node`, if location constraints ban its promotion on every host there.
 ///
@@ -24,7 +24,7 @@ pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: 
         return Ok(());
     }
     let message = format!("cannot move {name} to the site of {node}: the constraint {id} forbids its promotion there");
-    Err(Error::new(message).next(format!("constraint remove {id}")))
+    Err(Error::new(message).advise(Advice::cluster(&["constraint", "remove", &id])))
 }
 
 /// The id of an operator's constraint that forbids the promotion of a volume on a node.
@@ -45,7 +45,11 @@ pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> 
                 .is_some_and(|own| effective::primitives(configuration, &it.service).contains(&own))
     };
     let Some(Location { id, .. }) = configuration.locations.iter().find(is_ban) else { return Ok(()) };
-    Err(Error::new(format!("the constraint {id} bans {name} from {node}")).next(format!("constraint remove {id}")))
+    Err(Error::new(format!("the constraint {id} bans {name} from {node}")).advise(Advice::cluster(&[
+        "constraint",
+        "remove",
+        id,
+    ])))
 }
 
 /// Like [`check_not_banned`], and also refuses a node that a location rule bans at the time `now`.
@@ -65,7 +69,7 @@ pub(super) fn check_new_copy_may_run(
     let id = &rule.id;
     let message =
         format!("the rule {id} bans {name} from {node}; change the attributes of that node, or remove the rule");
-    Err(Error::new(message).next(format!("constraint remove {id}")))
+    Err(Error::new(message).advise(Advice::cluster(&["constraint", "remove", id])))
 }
 
 /// Refuses to stop or move a volume that the scheduler keeps on its node for an obstacle that `counts`.
@@ -79,7 +83,7 @@ pub(super) fn check_no_obstacle(
     let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
     let mut obstacles = StopObstacle::all(&configuration, &scheduler_status(state), now).into_iter().filter(counts);
     let obstacle = obstacles.find(|it| it.storage.contains(&service));
-    obstacle.map_or(Ok(()), |it| Err(Error::of(ErrorKind::InUse, it.to_string())))
+    obstacle.map_or(Ok(()), |it| Err(it.refusal()))
 }
 
 /// What the constraints demand of a node that is to serve a volume.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{DEFAULT_POOL, Disk, Edit, Pool, PoolKind, PoolUsage, check_name, is_online};
 use crate::state::{ClusterState, MemberKind};
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
 
@@ -154,14 +155,12 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, Error> {
     }
     if let Some(tombstone) = edit.catalog.tombstones.values().find(|it| is_inside(&it.disk)) {
         let (node, volume) = (&tombstone.node, &tombstone.disk.volume);
-        let message = if is_online(edit.state, node) {
-            format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}")
-        } else {
-            format!(
-                "cannot delete pool {name} until {node} has removed a deleted disk of {volume}; start that node, or run `shimai cluster leave {node}` if it will not return"
-            )
-        };
-        return Err(Error::of(ErrorKind::Busy, message).next("status"));
+        let message = format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}");
+        if is_online(edit.state, node) {
+            return Err(Error::of(ErrorKind::Busy, message).next("status"));
+        }
+        let leave = Advice::cluster(&["cluster", "leave", node]).note("only if that node will not return");
+        return Err(Error::of(ErrorKind::Busy, format!("{message}; start that node")).advise(leave));
     }
     edit.catalog.pools.remove(name).ok_or_else(|| Object::Pool.unknown(name, edit.catalog.pools.keys()))
 }
@@ -300,7 +299,7 @@ mod tests {
         edit.retire("a", disk, crate::catalog::tombstones::Cause::Deleted);
         assert!(refusal(&mut edit, "fast").contains("until a has removed"));
         edit.catalog.tombstones.values_mut().for_each(|it| it.node = "absent".into());
-        assert!(refusal(&mut edit, "fast").contains("`shimai cluster leave absent`"));
+        assert!(delete_pool(&mut edit, "fast").unwrap_err().next_line().unwrap().starts_with("cluster leave absent "));
         edit.catalog.tombstones.clear();
         assert_eq!(delete_pool(&mut edit, "fast").unwrap().kind, directory("/fast"));
     }

@@ -13,6 +13,7 @@ use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
 
 /// The most former names that a volume keeps. Each costs a listing of one directory in every backup with `--keep`.
@@ -79,11 +80,11 @@ fn check_has_no_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<()
     let services = resources::foreign_users(&edit.configuration(), name, volume);
     if !services.is_empty() {
         let reason = format!("it is in use by the cluster resources {}", services.join(", "));
-        return Err(in_use(reason).next(format!("resource delete {}", services.join(" "))));
+        return Err(in_use(reason).advise(resources::delete_advice(&services)));
     }
     if let Some(client) = volume.exports.keys().next() {
         let reason = format!("the export to {client} has that name in its URI");
-        return Err(in_use(reason).next(format!("volume unexport {name} --client {client}")));
+        return Err(in_use(reason).advise(StorageAction::Unexport { volume: name.into(), client: client.into() }));
     }
     if volume.labels.contains_key(CSI_LABEL) {
         return Err(in_use("Kubernetes finds it by that name".into()).next(format!("volume show {name}")));

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 
 use super::{Catalog, Mount, Volume};
 use crate::commands::ConfigurationChange;
-use crate::configuration::option_value::quoted;
 use crate::configuration::{Configuration, Primitive, Service, ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
+use shimai_model::advice::Advice;
+use shimai_model::shell;
 
 /// The id of the cluster resource that mounts a volume.
 #[must_use]
@@ -45,6 +46,12 @@ pub fn keep_hosts_running(catalog: &Catalog, change: &mut ConfigurationChange) {
     }
 }
 
+/// The advice to delete cluster resources.
+pub(super) fn delete_advice(ids: &[String]) -> Advice {
+    let ids = ids.iter().map(String::as_str);
+    Advice::cluster(&Vec::from_iter(["resource", "delete"].into_iter().chain(ids)))
+}
+
 /// The commands that create the volume's resource and its virtual IP.
 pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> String {
     let mut lines = vec![format!("resource create {name} volume promotable clone-max={copies}")];
@@ -54,7 +61,7 @@ pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> Str
 
 /// The command that creates the virtual IP of the volume `name`, which the primitive `service` runs.
 pub(super) fn address_command(name: &str, service: &str, vip: &str) -> String {
-    format!("resource create {} vip address={} --with {service}", address_service(name), quoted(vip))
+    format!("resource create {} vip address={} --with {service}", address_service(name), shell::quote(vip))
 }
 
 /// The command that sets the number of the volume's instances. `None` if they are not limited, or the limit is that already.
@@ -65,8 +72,9 @@ pub(super) fn clone_max_command(configuration: &Configuration, name: &str, hosts
 
 /// The command that creates the mount resource. It never formats: the file system exists when this is committed.
 pub(super) fn mount_command(name: &str, mount: &Mount) -> String {
-    let options = mount.options.as_ref().map(|options| format!(" options={}", quoted(options))).unwrap_or_default();
-    let (id, directory) = (mount_service(name), quoted(&mount.directory));
+    let options =
+        mount.options.as_ref().map(|options| format!(" options={}", shell::quote(options))).unwrap_or_default();
+    let (id, directory) = (mount_service(name), shell::quote(&mount.directory));
     format!("resource create {id} mount volume={name} directory={directory} fstype={}{options}", mount.fs)
 }
 

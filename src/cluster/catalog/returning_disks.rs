@@ -9,6 +9,7 @@ use super::change::refill_missing_disk;
 use super::{Backlog, Disk, DiskDescription, DiskId, DiskRole, Edit, Failure, Volume, is_in_sync};
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
+use shimai_model::advice::{Advice, StorageAction};
 
 /// What a node has read from one of its disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,24 +54,25 @@ pub(super) fn awaits_force(state: &ClusterState, name: &str) -> bool {
 
 /// What to run in place of `primary --force` on a node whose copy is empty because its own disk was set aside.
 ///
-/// The result is a command without the program's name. It is `None` for any other copy, and once a copy is in sync.
+/// The result is `None` for any other copy, and once a copy is in sync.
 #[must_use]
-pub fn newer_disk_command(state: &ClusterState, name: &str, node: &str) -> Option<String> {
+pub fn newer_disk_command(state: &ClusterState, name: &str, node: &str) -> Option<Advice> {
     let copy = state.catalog().volumes.get(name)?.copies.get(node)?;
     let Disk { id, path, pool, .. } = copy.newer_disk.as_ref().filter(|_| awaits_force(state, name))?;
     Some(if state.catalog().disks().any(|(_, disk)| disk.id == *id) {
-        format!("volume delete {name}    (its newer disk was imported as another volume)")
+        Advice::from(StorageAction::Delete { volume: name.into() })
+            .note("its newer disk was imported as another volume")
     } else if pool.is_some() {
-        format!("volume import NAME --disk {id}    (on {node})")
+        Advice::command(&["volume", "import", "NAME", "--disk", &id.to_string()]).on(node)
     } else {
-        format!("volume show {name}    (the data is in {path} on {node})")
+        Advice::command(&["volume", "show", name]).note(format!("the data is in {path} on {node}"))
     })
 }
 
 /// A [`newer_disk_command`], if no member has another copy that `primary --force` could serve.
-pub(crate) fn empty_copies_command(state: &ClusterState, name: &str) -> Option<String> {
+pub(crate) fn empty_copies_command(state: &ClusterState, name: &str) -> Option<Advice> {
     let nodes = state.catalog().volumes.get(name)?.copies.keys().filter(|node| state.members.contains_key(*node));
-    let commands: Vec<String> = nodes.map(|node| newer_disk_command(state, name, node)).collect::<Option<_>>()?;
+    let commands: Vec<Advice> = nodes.map(|node| newer_disk_command(state, name, node)).collect::<Option<_>>()?;
     commands.into_iter().next()
 }
 

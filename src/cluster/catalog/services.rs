@@ -3,16 +3,15 @@
 //! Such a volume may have data. So its Primary first looks at the contents, and creates a file system only if the operator has
 //! asked for one and the volume is blank.
 
-use super::advice::StorageAction;
 use super::change::{check_managed, idle_volume};
 use super::create::{check_address, check_mount_point_is_free, new_mount};
 use super::writers::record_writer;
 use super::{ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources};
 use crate::configuration::dependencies::{Dependencies, ResourceIndex};
-use crate::configuration::option_value::quoted;
 use crate::configuration::tree;
 use crate::scheduler::{effective, volume_users};
 use shimai_model::Error;
+use shimai_model::advice::{Advice, Step, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 
 /// What the Primary has found at the beginning of a volume.
@@ -44,22 +43,25 @@ pub fn plan_mount(
         if existing.directory == mount.directory && fs.is_none_or(|fs| fs == existing.fs) {
             let is_pending = existing.check.is_some() || existing.state == MountState::Unformatted;
             if !is_pending && tree::find(&configuration.services, &mount_service(name)).is_none() {
-                return Err(missing_service(name, &mount_service(name), "--no-mount"));
+                return Err(missing_service(name, &mount_service(name)));
             }
             return Ok(existing.check.map(|check| check.id));
         }
         if fs.is_none_or(|fs| fs == existing.fs) {
             let message = format!("{name} has a mount at {} already", existing.directory);
             let users = resources::foreign_users(&configuration, name, &volume);
-            let next = directory_advice(name, &mount.directory, &users);
-            return Err(Error::of(ErrorKind::Conflict, message).next(next));
+            return Err(Error::of(ErrorKind::Conflict, message).advise(directory_advice(
+                name,
+                &mount.directory,
+                &users,
+            )));
         }
         let message = format!("{name} has a mount at {} already; remove that first", existing.directory);
-        return Err(Error::of(ErrorKind::Conflict, message).next(StorageAction::RemoveMount { volume: name }));
+        return Err(Error::of(ErrorKind::Conflict, message).advise(StorageAction::RemoveMount { volume: name.into() }));
     }
     if let Some(user) = volume_users::uses(&configuration).into_iter().find(|it| it.resource == name) {
         let message = format!("cannot mount {name}: it is in use by the cluster resource {}", user.user);
-        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {}", user.user)));
+        return Err(Error::of(ErrorKind::InUse, message).advise(Advice::cluster(&["resource", "delete", &user.user])));
     }
     record_writer(edit, name)?;
     check_managed(edit, name, &volume)?;
@@ -73,13 +75,15 @@ pub fn plan_mount(
 }
 
 /// The commands that change the mount point. The `users` would restart with the old path, which is then on the node's own disk.
-fn directory_advice(name: &str, directory: &str, users: &[String]) -> String {
-    let update = format!("resource update {} directory={}", mount_service(name), quoted(directory));
+fn directory_advice(name: &str, directory: &str, users: &[String]) -> Advice {
+    let update = Step::cluster(&["resource", "update", &mount_service(name), &format!("directory={directory}")]);
     if users.is_empty() {
-        return update;
+        return update.into();
     }
-    let users = users.join(" ");
-    format!("resource disable {users} --wait && shimai {update}    (then correct their paths, and enable them)")
+    let mut disable = vec!["resource", "disable"];
+    disable.extend(users.iter().map(String::as_str));
+    disable.push("--wait");
+    Advice::cluster(&disable).then(update).note("then correct their paths, and enable them")
 }
 
 /// Records the result of the check `id`: the mount starts, the volume is formatted next, or the mount is given up.
@@ -138,14 +142,14 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
         (Some(old), Some(new)) if old == new => {
             let is_idle = edit.volume(name)?.operation.is_none();
             if is_idle && tree::find(&edit.configuration().services, &address_service(name)).is_none() {
-                return Err(missing_service(name, &address_service(name), "--no-vip"));
+                return Err(missing_service(name, &address_service(name)));
             }
         }
         (_, None) => delete_service(edit, name, &address_service(name))?,
         (Some(old), Some(new)) => {
             let message = format!("{name} has the address {old} already");
-            let next = format!("resource update {} address={}", address_service(name), quoted(new));
-            return Err(Error::of(ErrorKind::Conflict, message).next(next));
+            let update = Advice::cluster(&["resource", "update", &address_service(name), &format!("address={new}")]);
+            return Err(Error::of(ErrorKind::Conflict, message).advise(update));
         }
         (None, Some(new)) => {
             let configuration = edit.configuration();
@@ -166,11 +170,17 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
 }
 
 /// The refusal for a mount or an address that the catalog has and the configuration lacks.
-fn missing_service(name: &str, id: &str, option: &str) -> Error {
-    let message = format!(
-        "the cluster resource {id} was deleted; run `shimai volume set {name} {option}`, and repeat this command"
-    );
-    Error::of(ErrorKind::Conflict, message)
+fn missing_service(name: &str, id: &str) -> Error {
+    let advice = Advice::from(removal_of_record(name, id)).note("then repeat this command");
+    Error::of(ErrorKind::Conflict, format!("the cluster resource {id} was deleted")).advise(advice)
+}
+
+/// The command that removes the mount or the address with the cluster resource `id` from the record of the volume `name`.
+pub(super) fn removal_of_record(name: &str, id: &str) -> StorageAction {
+    match id == mount_service(name) {
+        true => StorageAction::RemoveMount { volume: name.into() },
+        false => StorageAction::RemoveAddress { volume: name.into() },
+    }
 }
 
 /// Deletes one of the volume's own cluster resources, unless an operator has deleted or changed it.
@@ -186,7 +196,7 @@ fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), Error
     let mut others = tree::all(&compiled.services).into_iter().map(|it| it.id.as_str()).filter(|other| *other != id);
     if let Some(user) = others.find(|other| graphs.iter().any(|graph| graph.needed_by(&[*other]).contains(id))) {
         let message = format!("cannot remove {id}: the cluster resource {user} depends on it");
-        return Err(Error::of(ErrorKind::InUse, message).next(format!("resource delete {user}")));
+        return Err(Error::of(ErrorKind::InUse, message).advise(Advice::cluster(&["resource", "delete", user])));
     }
     let command = format!("resource delete {id}");
     edit.configure(&command, &command)

@@ -15,6 +15,7 @@ use super::{
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 
 /// The former disks of a node's copy that have not been deleted yet. After a missed rollback, that is the copy's own disk.
@@ -89,7 +90,7 @@ pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size:
     check_take_back(state, name, node)?;
     if let Some(primary) = holder(state, name).filter(|it| is_online(state, it)) {
         let message = format!("cannot take back the old disk of {name} on {node} while {primary} is the Primary");
-        return Err(Error::of(ErrorKind::InUse, message).next(format!("node standby {primary}")));
+        return Err(Error::of(ErrorKind::InUse, message).advise(Advice::cluster(&["node", "standby", primary])));
     }
     check_not_attached(state, name, |_| true)?;
     check_managed(edit, name, &before)?;

@@ -12,6 +12,7 @@ use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
 use crate::status::{NodeStatus, code, last_action};
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of client records of one volume. One record is enough to refuse a command.
@@ -220,10 +221,8 @@ pub(super) fn check_runs_nothing(state: &ClusterState, node: &str) -> Result<(),
     if running.is_empty() {
         return Ok(());
     }
-    Err(Error::new(format!(
-        "{} is running on {node}; move it away first with `shimai node standby {node}`",
-        running.join(", ")
-    )))
+    let message = format!("{} is running on {node}; move it away first", running.join(", "));
+    Err(Error::new(message).advise(Advice::cluster(&["node", "standby", node])))
 }
 
 fn online_nodes(state: &ClusterState) -> impl Iterator<Item = (&String, &NodeStatus)> {

@@ -4,9 +4,9 @@
 
 use std::fmt;
 
-use super::advice::StorageAction;
 use super::{Attachment, Edit, owners};
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 
 /// Identifies a writer of a volume in any state.
@@ -46,46 +46,46 @@ pub(super) enum Writer<'a> {
 impl Writer<'_> {
     /// The error that names this writer of the volume `name`, and the command that ends it.
     pub(super) fn refusal(&self, name: &str) -> Error {
-        let (message, next) = match self {
+        let (message, advice) = match self {
             Self::Service(id) => (
                 format!("{name} is in use by the cluster resource {id}, and a volume has only one writer"),
-                format!("resource disable {id} --wait"),
+                Advice::cluster(&["resource", "disable", id, "--wait"]),
             ),
             Self::Export(client) => (
                 format!("{name} is exported to {client}, and a volume has only one writer"),
-                StorageAction::Unexport { volume: name, client }.into(),
+                StorageAction::Unexport { volume: name.into(), client: (*client).into() }.into(),
             ),
             Self::Attachment(it) => return attachment_refusal(name, it, detach_command(name, it)),
         };
-        Error::of(ErrorKind::InUse, message).next(next)
+        Error::of(ErrorKind::InUse, message).advise(advice)
     }
 }
 
 /// The error that names an attachment of `name`, and says how to end it. `detach` is the command for one of the user's own.
-pub(super) fn attachment_refusal(name: &str, Attachment { node, owner, .. }: &Attachment, detach: String) -> Error {
-    let (message, next) = match owner.as_deref() {
+pub(super) fn attachment_refusal(name: &str, Attachment { node, owner, .. }: &Attachment, detach: Advice) -> Error {
+    let (message, advice) = match owner.as_deref() {
         Some(owner @ owners::MOUNT) => (
             format!(
                 "{name} is attached on {node} for {owner}; run `shimai umount` there, on the directory that `shimai mount` lists"
             ),
-            "mount".to_owned(),
+            Advice::command(&["mount"]),
         ),
         Some(owner) if owner.starts_with(owners::CONTAINER_PREFIX) => (
             format!(
                 "{name} is attached on {node} for {owner}; stop the containers that use it there, which detaches it"
             ),
-            format!("volume show {name}"),
+            Advice::command(&["volume", "show", name]),
         ),
         Some(owner) => (format!("{name} is attached on {node} for {owner}; detach it first"), detach),
         None => (format!("{name} is attached on {node}; detach it first"), detach),
     };
-    Error::of(ErrorKind::InUse, message).next(next)
+    Error::of(ErrorKind::InUse, message).advise(advice)
 }
 
 /// The command that ends an attachment of the volume itself. During a migration there are two, so it must name the node.
-pub(super) fn detach_command(name: &str, attachment: &Attachment) -> String {
-    let from = attachment.forwarding.as_ref().map(|_| attachment.node.as_str());
-    StorageAction::Detach { volume: name, snapshot: None, from }.into()
+pub(super) fn detach_command(name: &str, attachment: &Attachment) -> Advice {
+    let from = attachment.forwarding.as_ref().map(|_| attachment.node.clone());
+    StorageAction::Detach { volume: name.into(), snapshot: None, from }.into()
 }
 
 /// Records that a volume gets a writer, so that it may have data from now on.

@@ -204,7 +204,7 @@ mod tests {
             ("node standby nowhere", "node list"),
         ] {
             let error = parse(line).explain(interpret(line).unwrap_err());
-            assert_eq!((error.exit_code(), error.advice.as_deref()), (1, Some(advice)), "{line}");
+            assert_eq!((error.exit_code(), error.next_line().as_deref()), (1, Some(advice)), "{line}");
         }
     }
 

@@ -13,7 +13,7 @@ use super::foreign::has_pacemaker_provider;
 use super::set_option::set_meta;
 use crate::agents::metadata::AdvisedOperation;
 use crate::agents::{AgentName, Native};
-use crate::configuration::option_value::{OptionValue, quoted};
+use crate::configuration::option_value::OptionValue;
 use crate::configuration::options::{KILL_LEFTOVERS, OPERATIONS, START_DELAY, TIMEOUT_RETRIES};
 use crate::configuration::score::Score;
 use crate::configuration::tree::root;
@@ -22,6 +22,7 @@ use crate::configuration::{
     TIMEOUT_DEFAULT, values,
 };
 use crate::fencing::device::PROVIDES;
+use shimai_model::shell;
 
 /// The default monitor interval. Resources get a monitor by default, because an undetected failure is not recovered.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
@@ -297,8 +298,9 @@ impl ResourceBody {
     /// Expands `exec:PROGRAM` into the parameters `start`, `stop` and `monitor`.
     pub(super) fn expand_exec_agent(&mut self, agent: Argument<'_>) {
         if let Some(program) = agent.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
-            self.parameters
-                .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
+            self.parameters.extend(
+                ["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", shell::quote(program)))),
+            );
         }
     }
 

@@ -14,6 +14,7 @@ use crate::configuration::{Configuration, NoQuorum, Operation, OrderedAction, Pr
 use crate::fencing::coverage::has_device_for;
 use crate::fencing::parameters::mask_secret;
 use crate::scheduler::effective;
+use shimai_model::shell;
 
 /// A risky setting found in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,7 +233,7 @@ fn check_ignored_delays(service: &Service, primitive: &Primitive, found: &mut Ve
         found.push(hazard(
             "DELAY-IGNORED",
             format!("the {name} of {id} runs at once, because start-delay applies only to a recurring monitor"),
-            format!("resource update {id} op {}", render::operation(&without_delay, Duration::ZERO).join(" ")),
+            format!("resource update {id} op {}", shell::join(&render::operation(&without_delay, Duration::ZERO))),
         ));
     }
 }

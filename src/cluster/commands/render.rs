@@ -10,7 +10,7 @@ use super::resource::operation_default_assignments;
 use super::resource_set;
 use super::service::recovery_name;
 use crate::configuration::domain::{Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, Policy, RecoveryPolicy};
-use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action, on_fail, quoted};
+use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action, on_fail};
 use crate::configuration::options::{META, PROPERTIES, assignments};
 use crate::configuration::rule::Rule;
 use crate::configuration::template::Template;
@@ -21,6 +21,7 @@ use crate::configuration::{
     OrderConstraint, OrderedAction, ParameterRule, Primitive, Role, ScoreSource, Service, ServiceKind, ServiceSet,
     rule_text,
 };
+use shimai_model::shell;
 
 /// A builder for one command line.
 struct CommandBuilder(Vec<String>);
@@ -51,7 +52,7 @@ impl CommandBuilder {
     }
 
     fn text(self) -> String {
-        self.0.iter().map(|argument| quoted(argument)).collect::<Vec<_>>().join(" ")
+        shell::join(&self.0)
     }
 
     fn end(self) -> String {

@@ -7,6 +7,7 @@ mod kept_dependencies;
 pub(crate) mod storage_users;
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 pub(crate) use self::kept_dependencies::keep_dependencies;
 pub(crate) use self::storage_users::colocated_users;
@@ -15,12 +16,13 @@ use crate::configuration::option_value::OptionValue;
 use crate::configuration::{Configuration, Node, domain};
 use crate::scheduler::effective;
 use crate::scheduler::volume_users::{self, ImpliedConstraints};
+use shimai_model::advice::Advice;
 
 /// Why a change is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnsafeChange {
-    #[error("cannot remove the volume {resource}: it is in use by {user}; run `shimai resource delete {users}` first")]
-    VolumeInUse { resource: String, user: String, users: String },
+    #[error("cannot remove the volume {resource}: it is in use by {user}")]
+    VolumeInUse { resource: String, user: String, users: Vec<String> },
     #[error(
         "cannot remove {storage} while {user} depends on it, because {user} would then run without the volume {resource}; delete {user} too, or first take it out of their group or remove the constraints that `shimai constraint ref {storage}` lists"
     )]
@@ -30,9 +32,9 @@ pub(crate) enum UnsafeChange {
     )]
     UserStartsFirst { user: String, resource: String, provider: String },
     #[error(
-        "an order constraint would start {then} after {first}, but their group {group} would start it first; use only one of the two orders. `shimai resource group add {group} {members}` gives the group that of the constraint"
+        "an order constraint would start {then} after {first}, but their group {group} would start it first; use only one of the two orders"
     )]
-    AgainstGroupOrder { group: String, first: String, then: String, members: String },
+    AgainstGroupOrder { group: String, first: String, then: String, members: Vec<String> },
     #[error(
         "the attribute terminate would get {node} fenced after each start; to fence it once, run `shimai stonith fence {node}`"
     )]
@@ -41,22 +43,57 @@ pub(crate) enum UnsafeChange {
     SecondProvider { service: String, resource: String, other: String },
 }
 
+impl UnsafeChange {
+    /// What to run first, or in place of the change.
+    pub(crate) fn advice(&self) -> Option<Advice> {
+        let command = |first: &[&str], rest: &[String]| {
+            Advice::cluster(&Vec::from_iter(first.iter().copied().chain(rest.iter().map(String::as_str))))
+        };
+        match self {
+            Self::VolumeInUse { users, .. } => Some(command(&["resource", "delete"], users)),
+            Self::StorageInUse { storage, .. } => Some(Advice::command(&["constraint", "ref", storage])),
+            Self::AgainstGroupOrder { group, members, .. } => Some(
+                command(&["resource", "group", "add", group], members)
+                    .note("gives the group the order of the constraint"),
+            ),
+            Self::UserStartsFirst { .. } | Self::Terminate { .. } | Self::SecondProvider { .. } => None,
+        }
+    }
+}
+
+/// A service that can now run without the storage that it has depended on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Separation {
+    pub(crate) fact: String,
+    /// What restores the dependency.
+    pub(crate) repair: Advice,
+}
+
+impl fmt::Display for Separation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { fact, repair } = self;
+        write!(f, "{fact}; if it needs the volume, run `{repair}`")
+    }
+}
+
 /// Refuses a change that would take a volume from its users or get a node fenced, and adds hints about the constraints
 /// that the change implies.
 ///
 /// # Errors
 /// The text says what is wrong and what to do.
 pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Result<(), String> {
-    let notes = judge(before, &change.configuration).map_err(|error| error.to_string())?;
-    change.hints.extend([notes.separations, notes.hints].concat());
+    let notes = judge(before, &change.configuration).map_err(|error| match error.advice() {
+        Some(advice) => format!("{error}; next: {advice}"),
+        None => error.to_string(),
+    })?;
+    change.hints.extend(notes.separations.iter().map(Separation::to_string).chain(notes.hints));
     Ok(())
 }
 
 /// What an operator should know about a configuration that is not refused.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    /// The services that can now run without the storage that they have depended on.
-    pub(crate) separations: Vec<String>,
+    pub(crate) separations: Vec<Separation>,
     pub(crate) hints: Vec<String>,
 }
 
@@ -84,7 +121,7 @@ pub(crate) fn judge(before: &Configuration, after: &Configuration) -> Result<Not
             ));
         } else if known_providers.contains_key(resource) {
             let users = uses.iter().filter(|other| other.resource == *resource).map(|other| other.user.as_str());
-            let users = Vec::from_iter(BTreeSet::from_iter(users)).join(" ");
+            let users = BTreeSet::from_iter(users).into_iter().map(str::to_owned).collect();
             return Err(UnsafeChange::VolumeInUse { resource: resource.clone(), user: user.clone(), users });
         }
     }
@@ -101,7 +138,7 @@ pub(crate) fn judge(before: &Configuration, after: &Configuration) -> Result<Not
             hints.push(format!("{user} uses the volume {resource}, so it follows {provider} and starts after it"));
         }
     }
-    Ok(Notes { separations: storage_users::warn_of_lost_dependencies(before, (after, &uses)), hints })
+    Ok(Notes { separations: storage_users::separations(before, (after, &uses)), hints })
 }
 
 /// As a permanent attribute, `terminate` would get the node fenced again after each start.
@@ -145,7 +182,7 @@ mod tests {
     fn change_that_endangers_a_volume_or_a_node_is_refused() {
         let before = effective::written(&state(&format!("resource create data volume promotable\n{MOUNT_COMMAND}")));
         for (text, is_refused, expected) in [
-            ("resource delete data", true, "run `shimai resource delete files` first"),
+            ("resource delete data", true, "next: shimai resource delete files"),
             ("resource delete data-clone", true, "in use by files"),
             ("resource update data resource=other", true, "in use by files"),
             ("resource delete data files", false, ""),

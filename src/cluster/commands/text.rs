@@ -105,7 +105,7 @@ fn split_arguments(line: &str) -> Result<Vec<String>, LineErrorKind> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::configuration::option_value::quoted;
+    use shimai_model::shell::quote;
 
     #[test]
     fn lines_are_read_as_a_shell_reads_them() {
@@ -121,7 +121,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_argument_round_trips_through_quoting(argument in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
-            proptest::prop_assert_eq!(super::split_arguments(&quoted(&argument)), Ok(vec![argument]));
+            proptest::prop_assert_eq!(super::split_arguments(&quote(&argument)), Ok(vec![argument]));
         }
     }
 }

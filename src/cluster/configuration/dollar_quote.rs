@@ -1,13 +1,7 @@
-//! The shell's `$'…'` quoting, for values with control characters: the text is safe to print and loads back unchanged.
+//! Reads the shell's `$'…'` quoting, in which `model::shell` prints values with control characters.
 
 use std::iter::Peekable;
 use std::str::Chars;
-
-use shimai_model::text::single_line;
-
-pub(crate) fn quote(text: &str) -> String {
-    format!("$'{}'", single_line(&text.replace('\\', r"\\").replace('\'', r"\'")))
-}
 
 /// Reads the text after `$'`, and the closing quote. Returns `None` if that quote is missing.
 pub(crate) fn read(characters: &mut Peekable<Chars<'_>>) -> Option<String> {
@@ -53,13 +47,14 @@ mod tests {
     }
 
     proptest::proptest! {
-        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+            #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
 
-        #[test]
-        fn quoted_text_is_safe_and_reads_back(text in "[\\x00-\\x20'\\\\nux0-9\u{9b}\u{202e}]{0,16}") {
-            let quoted = quote(&text);
-            proptest::prop_assert!(!quoted.contains(shimai_model::text::is_unsafe));
-            proptest::prop_assert_eq!(read(&mut quoted[2..].chars().peekable()), Some(text));
+            #[test]
+            fn quoted_text_is_safe_and_reads_back(text in "[\\x00-\\x20'\\\\nux0-9\u{9b}\u{202e}]{0,16}") {
+                let text = text + "\n";
+    let quoted = shimai_model::shell::quote(&text);
+                proptest::prop_assert!(!quoted.contains(shimai_model::text::is_unsafe));
+                proptest::prop_assert_eq!(read(&mut quoted[2..].chars().peekable()), Some(text));
+            }
         }
-    }
 }

@@ -245,26 +245,6 @@ pub(crate) fn is_name(text: &str) -> bool {
     begins && characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
 }
 
-/// Quotes an argument for a shell, if necessary.
-pub(crate) fn quoted(argument: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/=+,@%".contains(c);
-    if !argument.is_empty() && argument.chars().all(is_plain) {
-        return argument.to_owned();
-    }
-    // Leave an option's name unquoted for readability.
-    match argument.split_once('=') {
-        Some((name, value)) if !name.is_empty() && name.chars().all(is_plain) => format!("{name}={}", quote(value)),
-        _ => quote(argument),
-    }
-}
-
-fn quote(text: &str) -> String {
-    if text.contains(shimai_model::text::is_unsafe) {
-        return super::dollar_quote::quote(text);
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,19 +256,5 @@ mod tests {
             assert_eq!((duration(value).as_str(), values::duration(text)), (text, Some(value)));
         }
         assert_eq!(duration(Duration::from_micros(1001)), "1001us");
-    }
-
-    #[test]
-    fn arguments_are_quoted_only_if_the_shell_needs_it() {
-        let cases = [
-            ("ip=192.0.2.1", "ip=192.0.2.1"),
-            ("options=a b", "options='a b'"),
-            ("it's", r"'it'\''s'"),
-            ("", "''"),
-            ("a=$HOME", "a='$HOME'"),
-        ];
-        for (argument, expected) in cases {
-            assert_eq!(quoted(argument), expected);
-        }
     }
 }

@@ -5,6 +5,7 @@
 //! Not here: finding the problems and their causes (`health`).
 
 use serde::{Deserialize, Serialize};
+use shimai_model::advice::Advice;
 
 /// One problem, with its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +22,9 @@ pub struct Finding {
     pub fact: String,
     /// Why it matters, or what causes it.
     pub rule: String,
-    /// The command that the operator should run next; empty if there is none.
-    pub command: String,
+    /// What the operator should run next; empty if there is nothing. [`sent`] keeps its steps between members.
+    #[serde(rename = "command", with = "shimai_model::advice::as_line")]
+    pub advice: Advice,
     /// The earlier finding of the same list that explains this one.
     #[serde(default)]
     pub follows: Option<FindingId>,
@@ -34,6 +36,36 @@ pub struct Finding {
     pub(super) pools: Vec<(String, String)>,
     #[serde(skip)]
     pub(super) relation: Relation,
+}
+
+/// Serializes findings for another member, with their advice as a value too, which the receiver can review. For `#[serde(with)]`.
+pub mod sent {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use shimai_model::advice::{Advice, deserialize_sent};
+
+    use super::Finding;
+
+    #[derive(Serialize, Deserialize)]
+    struct SentFinding {
+        #[serde(flatten)]
+        finding: Finding,
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_sent")]
+        advice: Option<Advice>,
+    }
+
+    /// # Errors
+    /// The serializer fails.
+    pub fn serialize<S: Serializer>(findings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer
+            .collect_seq(findings.iter().map(|it| SentFinding { finding: it.clone(), advice: it.advice.to_sent() }))
+    }
+
+    /// # Errors
+    /// The input is no list of findings.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Finding>, D::Error> {
+        let receive = |SentFinding { finding, advice }| Finding { advice: advice.unwrap_or(finding.advice), ..finding };
+        Ok(Vec::<SentFinding>::deserialize(deserializer)?.into_iter().map(receive).collect())
+    }
 }
 
 /// A reference to a [`Finding`].
@@ -77,8 +109,8 @@ pub(super) enum Relation {
 impl Finding {
     /// Builds a finding with the code [`Code::Other`].
     #[must_use]
-    pub fn new(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Self {
-        Code::Other.finding(subject, fact, rule, command)
+    pub fn new(subject: &str, fact: impl Into<String>, rule: &str, advice: impl Into<Advice>) -> Self {
+        Code::Other.finding(subject, fact, rule, advice)
     }
 
     /// Makes this a consequence while `node` is unreachable, offline, in standby or in maintenance.
@@ -106,32 +138,32 @@ impl Finding {
         other.follows.as_ref().is_some_and(|cause| cause.code == self.code && cause.subject == self.subject)
     }
 
-    /// The next command, if there is one.
+    /// The line of the advice, if there is any.
     #[must_use]
-    pub fn remedy(&self) -> Option<&str> {
-        Some(self.command.as_str()).filter(|command| !command.is_empty())
+    pub fn remedy(&self) -> Option<String> {
+        (!self.advice.is_empty()).then(|| self.advice.to_string())
     }
 }
 
 /// The remedy of a finding whose details only `node` knows.
 #[must_use]
-pub fn why_on(resource: &str, node: &str) -> String {
-    format!("shimai why {resource}    (on {node})")
+pub fn why_on(resource: &str, node: &str) -> Advice {
+    Advice::command(&["why", resource]).on(node)
 }
 
 impl Code {
     /// Builds a finding with this code.
     #[must_use]
-    pub fn finding(self, subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Finding {
+    pub fn finding(self, subject: &str, fact: impl Into<String>, rule: &str, advice: impl Into<Advice>) -> Finding {
         let (severity, relation) = self.class();
-        let (subject, fact, rule, command) = (subject.into(), fact.into(), rule.into(), command.into());
+
         Finding {
             code: self,
             severity,
-            subject,
-            fact,
-            rule,
-            command,
+            subject: subject.into(),
+            fact: fact.into(),
+            rule: rule.into(),
+            advice: advice.into(),
             follows: None,
             nodes: Vec::new(),
             pools: Vec::new(),
@@ -301,6 +333,20 @@ codes! {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_member_gets_the_steps_of_the_advice() {
+        let findings = [Finding::new("a", "b", "c", Advice::cluster(&["node", "standby", "a"]))];
+        let shown = serde_json::to_value(&findings).unwrap();
+        let mut json = sent::serialize(&findings, serde_json::value::Serializer).unwrap();
+        assert_eq!(sent::deserialize(&json).unwrap(), findings);
+        let as_text = [Finding::new("a", "b", "c", "shimai node standby a")];
+        assert_eq!(sent::deserialize(&shown).unwrap(), as_text);
+        json[0]["advice"]["steps"][0] = "of a later release".into();
+        assert_eq!(sent::deserialize(&json).unwrap(), as_text);
+        json[0].as_object_mut().unwrap().remove("advice");
+        assert_eq!(json, shown);
+    }
 
     #[test]
     fn finding_of_an_earlier_or_later_release_is_a_warning_without_a_code() {

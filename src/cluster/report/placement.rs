@@ -14,6 +14,7 @@ use crate::scheduler::{self, effective, schedule};
 use crate::state::ClusterState;
 use crate::status::plan::{Placement, Plan};
 use crate::status::{Status, Timestamp};
+use shimai_model::advice::Advice;
 
 /// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
 /// It takes the configuration both as it was written and in its effective form.
@@ -25,7 +26,7 @@ pub fn why(
     service: &str,
 ) -> Option<String> {
     let plan = schedule(configuration, status, now);
-    PlacementReport::new(&ClusterState::default(), (written, configuration), status, now, &plan, service)
+    PlacementReport::new(&ClusterState::default(), (written, configuration), status, now, &plan, service, |_| {})
         .map(|it| it.text)
 }
 
@@ -39,6 +40,7 @@ pub struct PlacementReport {
 impl PlacementReport {
     /// `None` if there is no such service.
     /// The advice names only what commands can change in `written`, and respects what the catalog knows about the disks.
+    /// `review` can replace it.
     pub fn new(
         state: &ClusterState,
         (written, configuration): (&Configuration, &Configuration),
@@ -46,17 +48,22 @@ impl PlacementReport {
         now: Timestamp,
         plan: &Plan,
         service: &str,
+        review: impl FnOnce(&mut Advice),
     ) -> Option<Self> {
         let orphans = scheduler::orphans(configuration, status);
         let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
         let parts = effective::primitives(configuration, service);
         let placements = || plan.fates.iter().filter(|placement| parts.contains(&placement.service));
         let volumes = effective::granted_volumes(configuration);
-        let remedy = parts.iter().find_map(|part| {
+        let mut advice = parts.iter().find_map(|part| {
             let command = volumes.get(part).and_then(|volume| empty_copies_command(state, volume));
-            let command = command.map(|command| format!("shimai {command}"));
+
             command.or_else(|| remedy((written, configuration), status, now, plan, part))
         });
+        if let Some(advice) = &mut advice {
+            review(advice);
+        }
+        let remedy = advice.map(|advice| advice.to_string());
         let nodes = list(
             &explanation.nodes,
             |it| json!({ "name": it.name, "score": it.score.map(|score| score.show()), "reasons": it.reasons }),

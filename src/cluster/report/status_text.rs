@@ -202,10 +202,8 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
         }
     }
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
-        if let Some(command) = empty_copies_command(state, &resource) {
-            lines.push(format!(
-                "  * {resource}: NOT SERVED: the members have only empty copies; next: shimai {command}"
-            ));
+        if let Some(advice) = empty_copies_command(state, &resource) {
+            lines.push(format!("  * {resource}: NOT SERVED: the members have only empty copies; next: {advice}"));
         } else if awaits_first_primary(state, &resource) {
             lines.push(format!(
                 "  * {resource}: WAITING for the nodes to compare their disks; if neither is UpToDate, or they cannot \

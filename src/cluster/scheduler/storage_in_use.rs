@@ -23,6 +23,9 @@ use crate::configuration::dependencies::{Dependencies, ResourceIndex};
 use crate::configuration::{Configuration, ServiceKind};
 use crate::status::plan::Task;
 use crate::status::{Status, Timestamp};
+use shimai_model::Error;
+use shimai_model::advice::Advice;
+use shimai_model::error_kind::ErrorKind;
 
 /// What the second run of the scheduler does differently. Both runs number their parts alike.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -90,6 +93,18 @@ impl StopObstacle {
         let ids = effective::primitives(configuration, service);
         let stuck = scheduler.parts.iter().filter(|part| !part.is_managed && ids.contains(&part.source.id));
         stuck.flat_map(|part| &part.running_on).map(|node| scheduler[*node].name.clone()).collect()
+    }
+
+    /// The refusal of a change that has to stop the storage.
+    pub(crate) fn refusal(&self) -> Error {
+        let Self { service, node, .. } = self;
+        if self.is_blocked {
+            return Error::of(ErrorKind::InUse, self.to_string());
+        }
+        let names = Vec::from_iter(self.storage.clone()).join(", ");
+        let message = format!("the cluster keeps {names} on {node}, because {service} runs there and is unmanaged");
+        let advice = Advice::cluster(&["resource", "manage", service]).note("or end the maintenance");
+        Error::of(ErrorKind::InUse, message).advise(advice)
     }
 
     /// Whether this primitive is the obstacle, or is kept by it.

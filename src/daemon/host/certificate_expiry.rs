@@ -51,7 +51,12 @@ impl Expiries {
         let mut found = Vec::new();
         for error in self.reload_errors.lock().values().flatten() {
             let rule = "the old files stay in use, but only until the daemon restarts";
-            found.push(Code::Certificate.finding(node, format!("the last reload has failed: {error}"), rule, &command));
+            found.push(Code::Certificate.finding(
+                node,
+                format!("the last reload has failed: {error}"),
+                rule,
+                command.as_str(),
+            ));
         }
         for CertificateExpiry { file, at, .. } in self.all().into_iter().filter(|it| it.at < now_s + WARNING_SECONDS) {
             let fact = match at < now_s {
@@ -62,7 +67,7 @@ impl Expiries {
                 node,
                 fact,
                 "new connections fail with an expired certificate",
-                &command,
+                command.as_str(),
             ));
         }
         found

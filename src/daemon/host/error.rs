@@ -1,5 +1,6 @@
 //! The errors of admin requests, and their responses and exit codes.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
@@ -9,6 +10,7 @@ use shimai_control::{Response, Verb};
 use shimai_engine::EngineError;
 use shimai_metadata::superblock::SuperblockError;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::error_kind::ErrorKind;
 use shimai_replica::refusal::{Code, Refusal};
 
@@ -20,6 +22,9 @@ const EXIT_USAGE: i32 = 1;
 const EXIT_WAITED: i32 = 5;
 /// The exit code of a request that could not be attempted.
 const EXIT_EXECUTION: i32 = 20;
+
+/// What the cluster's review prints in place of each advice that it refuses.
+pub(crate) type Replacements = BTreeMap<Advice, Advice>;
 
 /// The reason why an admin request failed.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +111,7 @@ pub(crate) enum RequestError {
     #[error(transparent)]
     Command(#[from] Error),
     /// The errors of a request on several resources, each with the resource's name.
-    #[error("{}", format_several(.0))]
+    #[error("{}", format_several(.0, &Replacements::new()))]
     Several(Vec<(String, RequestError)>),
 }
 
@@ -151,9 +156,9 @@ impl From<RequestError> for Error {
         let response = error.response();
         let converted = Self::of(kind, response.complaint().unwrap_or_default());
         match response {
-            Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. } => {
-                converted.with_exit_code(u8::try_from(exit).unwrap_or(kind.exit_code())).with_advice(next)
-            }
+            Response::Refused { exit, .. } | Response::Failed { exit, .. } => converted
+                .with_exit_code(u8::try_from(exit).unwrap_or(kind.exit_code()))
+                .with_advice(error.advice().map(Box::new)),
             _ => converted,
         }
     }
@@ -165,10 +170,10 @@ fn is_address_in_use(error: &EngineError) -> bool {
 }
 
 /// Formats each resource's error, followed by its suggested next command.
-fn format_several(errors: &[(String, RequestError)]) -> String {
+fn format_several(errors: &[(String, RequestError)], replacements: &Replacements) -> String {
     let mut lines = vec![format!("{} resources failed", errors.len())];
     for (name, error) in errors {
-        let response = error.response();
+        let response = error.reviewed_response(replacements);
         lines.extend(response.complaint().map(|error_response| format!("{name}: {error_response}")));
         if let Response::Refused { next: Some(next), .. } | Response::Failed { next: Some(next), .. } = response {
             lines.push(format!("next: shimai {next}"));
@@ -211,37 +216,52 @@ impl RequestError {
         }
     }
 
-    /// Converts the error into the final response of a reply.
-    pub(crate) fn response(&self) -> Response {
-        if let Self::Several(errors) = self
-            && let [(name, problem)] = &errors[..]
-        {
-            return problem.response().about(name);
-        }
-        let exit = self.exit_code();
+    /// What the operator should run next. An error of several resources has that of each in its message.
+    fn advice(&self) -> Option<Advice> {
         match self {
-            Self::Refused(Refusal { code: Code::State(code), sentence: message, next }) => {
-                Response::refused_because(*code, message, next.clone())
+            Self::Refused(Refusal { advice, .. }) | Self::Command(Error { advice, .. }) => advice.as_deref().cloned(),
+            Self::NotUp { name } | Self::ThreadExited { name } => Some(Advice::verb(ReplicaVerb::Up, name)),
+            Self::Several(errors) if errors.len() == 1 => errors[0].1.advice(),
+            _ => None,
+        }
+    }
+
+    /// Every advice that the response prints.
+    pub(crate) fn all_advice(&self) -> Vec<Advice> {
+        match self {
+            Self::Several(errors) => errors.iter().flat_map(|(_, error)| error.all_advice()).collect(),
+            _ => Vec::from_iter(self.advice()),
+        }
+    }
+
+    /// Converts the error into the final response of a reply, with its advice as it is.
+    pub(crate) fn response(&self) -> Response {
+        self.reviewed_response(&Replacements::new())
+    }
+
+    /// Converts the error into the final response of a reply.
+    pub(crate) fn reviewed_response(&self, replacements: &Replacements) -> Response {
+        let exit = self.exit_code();
+        let next = self.advice().and_then(|advice| replacements.get(&advice).unwrap_or(&advice).to_next());
+        match self {
+            Self::Several(errors) => match &errors[..] {
+                [(name, problem)] => problem.reviewed_response(replacements).about(name),
+                _ => Response::Failed { code: None, exit, sentence: format_several(errors, replacements), next },
+            },
+            Self::Refused(Refusal { code: Code::State(code), sentence, .. }) => {
+                Response::refused_because(*code, sentence, next)
             }
-            Self::Refused(Refusal { code: Code::Configuration(code), sentence: message, next }) => {
-                Response::misconfigured(*code, message, next.clone())
+            Self::Refused(Refusal { code: Code::Configuration(code), sentence, .. }) => {
+                Response::misconfigured(*code, sentence, next)
             }
-            Self::NotUp { name } => Response::misconfigured(
-                ConfigurationRefusal::ResourceUnknown,
-                format!("{name} is not up on this node"),
-                Some(format!("up {name}")),
-            ),
-            Self::ThreadExited { name } => {
-                Response::Failed { code: None, exit, sentence: self.to_string(), next: Some(format!("up {name}")) }
+            Self::NotUp { .. } => {
+                Response::misconfigured(ConfigurationRefusal::ResourceUnknown, self.to_string(), next)
             }
             Self::Engine(error) if is_address_in_use(error) => {
-                Response::misconfigured(ConfigurationRefusal::LocalAddressInUse, self.to_string(), None)
-            }
-            Self::Command(error) => {
-                Response::Failed { code: None, exit, sentence: error.message.clone(), next: error.advice.clone() }
+                Response::misconfigured(ConfigurationRefusal::LocalAddressInUse, self.to_string(), next)
             }
             Self::NoSuchResource => Response::no_such_resource(),
-            problem => Response::Failed { code: None, exit, sentence: problem.to_string(), next: None },
+            problem => Response::Failed { code: None, exit, sentence: problem.to_string(), next },
         }
     }
 }

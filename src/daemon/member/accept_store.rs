@@ -93,8 +93,8 @@ async fn refuse_clone(node: &Node) -> Result<(), RequestError> {
     let is_active = MovedStore::is_original_active(&directory(node), &file.others).await;
     if is_active.map_err(|error| cluster_error(error.to_string()))? {
         let message = AdmissionError::Alive(node.name().to_owned()).to_string();
-        let next = Some("cluster destroy --force --confirm NAME".into());
-        return Err(Error::new(message).with_advice(next).into());
+
+        return Err(Error::new(message).next("cluster destroy --force --confirm NAME").into());
     }
     Ok(())
 }

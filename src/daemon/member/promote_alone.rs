@@ -13,6 +13,7 @@ use shimai_config::Resource;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::state::DiskState;
 use shimai_model::warning;
 use shimai_replica::event::Command;
@@ -98,8 +99,8 @@ pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
         let message = format!(
             "{resource} was not promoted: its disk here is Inconsistent, so it is blank or a mixture of old and new blocks. The manager has stopped on this node; serve that data by force, or run `shimai cluster resume`"
         );
-        let next = Some(format!("primary --force {resource}"));
-        return Err(Error::new(message).with_advice(next).into());
+
+        return Err(Error::new(message).advise(Advice::force_primary(resource)).into());
     }
     running.command(Command::Primary { force: true }).await?;
     let mixture = is_inconsistent.then(|| {

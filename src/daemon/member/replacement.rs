@@ -99,7 +99,7 @@ pub(crate) async fn perform(node: &Arc<Node>, step: ReplacementStep, out: &Reply
 }
 
 fn refusal(why: impl std::fmt::Display, next: Option<String>) -> RequestError {
-    RequestError::Command(Error::new(format!("cannot replace the daemon: {why}")).with_advice(next))
+    RequestError::Command(Error::new(format!("cannot replace the daemon: {why}")).with_next_line(next.as_deref()))
 }
 
 /// Checks everything that would keep the next daemon from continuing. Returns the program to start.

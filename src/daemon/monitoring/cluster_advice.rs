@@ -5,12 +5,14 @@
 use std::sync::Arc;
 
 use shimai_cluster::catalog;
-use shimai_cluster::catalog::advice::split_notes;
 use shimai_cluster::report::finding::Finding;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
+use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 use super::node::Node;
+use crate::host::error::Replacements;
 
 /// Runs `work` off the async threads, because finding advice runs the scheduler several times.
 pub(crate) async fn run_blocking<T: Send + 'static>(
@@ -35,19 +37,26 @@ pub(crate) async fn review_findings(node: &Node, focus: Option<&str>, found: Vec
     run_blocking(node, work).await.unwrap_or(found)
 }
 
-/// Replaces the commands in a refusal that the cluster would refuse too.
-pub(crate) async fn review_refusal(node: &Node, message: &mut String, next: &mut Option<String>) {
-    // The refusal must not wait for a manager that is starting or stopping.
-    let Some(manager) = node.try_manager() else { return };
-    let mut reviewed_message = message.clone();
-    let mut reviewed_next = next.clone();
-    let work = move || {
-        manager.review_refusal(&mut reviewed_message, &mut reviewed_next);
-        (reviewed_message, reviewed_next)
-    };
-    if let Ok(reviewed) = spawn_blocking(work).await {
-        (*message, *next) = reviewed;
+/// Replaces the advice of a refusal, if the cluster would refuse that too.
+pub(crate) async fn review_refusal(node: &Node, error: &mut Error) {
+    let Some(advice) = error.advice.as_deref_mut() else { return };
+    if let Some(replacement) = replacements(node, vec![advice.clone()]).await.remove(advice) {
+        *advice = replacement;
     }
+}
+
+/// Reviews the advice of the refusals in one reply.
+pub(crate) async fn replacements(node: &Node, advice: Vec<Advice>) -> Replacements {
+    // The refusal must not wait for a manager that is starting or stopping.
+    let Some(manager) = node.try_manager().filter(|_| !advice.iter().all(Advice::is_text)) else {
+        return Replacements::new();
+    };
+    let work = move || {
+        let mut reviewed = advice.clone();
+        manager.review_refusals(&mut reviewed);
+        advice.into_iter().zip(reviewed).collect()
+    };
+    spawn_blocking(work).await.unwrap_or_default()
 }
 
 /// Adapts the findings of a volume of the catalog. The replica knows it only as volume 0 of a configured resource.
@@ -57,16 +66,21 @@ pub(super) fn adapt_to_catalog(node: &Node, resource: &str, found: &mut [Finding
     let in_place_of_force = catalog::newer_disk_command(&state, resource, node.name());
     for finding in found {
         finding.fact = finding.fact.replace("volume 0", &format!("volume {resource}"));
-        finding.command = match &in_place_of_force {
-            Some(command) if finding.command.contains("shimai primary --force") => format!("shimai {command}"),
-            _ => without_create_md(&finding.command, resource, node.name()),
-        };
+        let line = finding.advice.to_string();
+        match &in_place_of_force {
+            Some(advice) if line.contains("shimai primary --force") => finding.advice = advice.clone(),
+            _ if finding.advice.is_text() => finding.advice = without_create_md(&line, resource, node.name()).into(),
+            _ => {}
+        }
     }
 }
 
 /// Replaces the notes about `create-md` after an `attach`, because the cluster creates the disks of its volumes.
 fn without_create_md(line: &str, name: &str, node: &str) -> String {
-    let (command, mut notes) = split_notes(line);
+    let Some((command, notes)) = line.strip_suffix(')').and_then(|line| line.split_once("    (")) else {
+        return line.to_owned();
+    };
+    let mut notes = Vec::from_iter(notes.split("; "));
     if !command.starts_with("shimai attach ") || !line.contains("shimai create-md ") {
         return line.to_owned();
     }

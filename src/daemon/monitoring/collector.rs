@@ -19,6 +19,7 @@ use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
 use shimai_io::{clock, files};
 use shimai_manager::Manager;
+use shimai_model::advice::Advice;
 use shimai_watch::view::NodeView;
 use shimai_watch::{LastChecks, Report, ResourceReport, TimelineEntry};
 use tokio::sync::Mutex;
@@ -78,8 +79,8 @@ pub(crate) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<NodeView>
 }
 
 /// The advice for a copy that is not running. Finding the exact command costs too much for every report.
-fn why_command(resource: &str, _node: &str) -> Option<String> {
-    Some(format!("shimai why {resource}"))
+fn why_command(resource: &str, _node: &str) -> Option<Advice> {
+    Some(Advice::command(&["why", resource]))
 }
 
 /// Records that a complete drill has just passed.
@@ -108,7 +109,7 @@ impl Cache {
         for ResourceReport { status, .. } in &report.resources {
             let mut found = explain::of_replica(node, status, &replicas[&status.name], copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
-                found.iter_mut().for_each(|it| for_managed_resource(&mut it.command, node.name(), &why_command));
+                found.iter_mut().for_each(|it| for_managed_resource(&mut it.advice, node.name(), &why_command));
             }
             findings.extend(found);
         }

@@ -5,6 +5,7 @@ use shimai_cluster::report::health::{adapt_to_gone_nodes, of_restores};
 use shimai_control::causes::Causes;
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
+use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
 use shimai_replica::why::{Explanation, explain_with_causes};
 use shimai_watch::why::Why;
@@ -90,7 +91,7 @@ fn configuration_mismatch(node: &Node, running: &RunningResource) -> Option<Find
             name,
             "the configuration file has two hosts and no quorum, but the cluster has recorded a copy set",
             "a resource does not connect and is not promoted while its rules differ from the cluster's",
-            format!("shimai primary --force {name}    (to keep this node's data; or restore the file)"),
+            Advice::force_primary(name).note("to keep this node's data; or restore the file"),
         ));
     }
     let written = node.config_for(name).ok()?.copy_set(name).ok()?;

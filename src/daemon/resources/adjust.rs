@@ -17,9 +17,10 @@ use shimai_control::{Request, Response};
 use shimai_engine::EngineError;
 use shimai_io::tcp::StreamOptions;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::Settings;
 
 use super::node::Node;
@@ -132,14 +133,11 @@ fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resourc
     };
     let (before, after) = (size(now.options.size_sectors), size(wanted_volume.options.size_sectors));
     let (name, number) = (&wanted.name, now.number);
-    Some(Refusal {
-        code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
-        sentence: format!(
-            "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
+    let message = format!(
+        "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
              configuration has {after}); nothing was changed"
-        ),
-        next: Some(format!("resize {name}/{number}")),
-    })
+    );
+    Some(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("resize {name}/{number}")))
 }
 
 /// Names the first changed setting that needs a restart of the resource, if any.
@@ -280,15 +278,17 @@ impl AdjustPlan {
         if self.wanted.peers.iter().any(|peer| peer.net.tls) && super::managed::link_tls(node, name).is_none() {
             return Err(EngineError::NoCertificates.into());
         }
-        let of_cluster = |what: &str, next: String| {
+        let of_cluster = |what: &str, advice: Advice| {
             let message = format!("{name} is managed by the cluster, {what}");
-            Err(RequestError::Command(Error::new(message).next(next)))
+            Err(RequestError::Command(Error::new(message).advise(advice)))
         };
         match (self.steps.first(), managed::has_grants(node, name).await.is_some()) {
-            (Some(AdjustStep::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
+            (Some(AdjustStep::Up), true) => {
+                of_cluster("which brings it up", Advice::cluster(&["resource", "enable", name]))
+            }
             (Some(AdjustStep::Restart(what)), true) => of_cluster(
                 &format!("and {what} can only change while it is down"),
-                format!("node standby {}", node.name()),
+                Advice::cluster(&["node", "standby", node.name()]),
             ),
             (Some(AdjustStep::Restart(what)), false) => {
                 if self.wanted.is_multi_copy() {
@@ -382,11 +382,11 @@ pub(crate) async fn run_plan(
 /// Refuses a restart while the resource is Primary. `adjust` must not demote a node as a side effect.
 fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Result<(), RequestError> {
     match status {
-        Some(status) if status.role == Role::Primary => Err(RequestError::Refused(Refusal {
-            code: Code::State(StateRefusal::DeviceInUse),
-            sentence: format!("{what} can only change while {name} is down, and it is Primary"),
-            next: Some(format!("secondary {name}")),
-        })),
+        Some(status) if status.role == Role::Primary => {
+            let message = format!("{what} can only change while {name} is down, and it is Primary");
+            let refusal = Refusal::state(StateRefusal::DeviceInUse, message);
+            Err(RequestError::Refused(refusal.advise(Advice::verb(ReplicaVerb::Secondary, name))))
+        }
         _ => Ok(()),
     }
 }
@@ -407,12 +407,10 @@ async fn refuse_unusable_disks(node: &Node, wanted: &Resource) -> Result<(), Req
         if is_missing && let Some(grown) = attach::grown_disk(name, volume, node.state_dir()).await {
             return Err(RequestError::Refused(grown));
         }
-        return Err(RequestError::Refused(Refusal {
-            code: Code::Configuration(code),
-            sentence: format!("{message}; nothing was changed"),
-            // Suggest `create-md` only if there is no metadata, because it would destroy any that exists.
-            next: is_missing.then(|| format!("create-md {name}/{number}    (if the disk is the right one)")),
-        }));
+        let refusal = Refusal::configuration(code, format!("{message}; nothing was changed"));
+        // Suggest `create-md` only if there is no metadata, because it would destroy any that exists.
+        let next = is_missing.then(|| format!("create-md {name}/{number}    (if the disk is the right one)"));
+        return Err(RequestError::Refused(next.into_iter().fold(refusal, Refusal::next)));
     }
     Ok(())
 }

@@ -17,6 +17,8 @@ use shimai_io::capabilities::has_sys_admin;
 use shimai_io::task::spawn;
 use shimai_manager::Device;
 use shimai_manager::agents::{AttachError, DeviceOrigin, RemovedDevices, ResourceDevices};
+use shimai_model::advice::Advice;
+use shimai_model::shell;
 use shimai_model::state::Role;
 use shimai_replica::event::Command;
 use shimai_replica::refusal::{Code, Refusal};
@@ -48,10 +50,8 @@ pub(crate) enum CreateError {
         "{name} is Primary, but {device} was not created: {why}; when that is fixed, run `shimai attach-device {name}`"
     )]
     Failed { name: String, device: PathBuf, why: String },
-    #[error(
-        "{name} is managed by the cluster, so only a `disk` resource creates {device}; run `shimai resource create {name}-disk disk volume={name} device={device}`"
-    )]
-    Managed { name: String, device: PathBuf },
+    #[error("{name} is managed by the cluster, so only a `disk` resource creates {device}; run `{command}`")]
+    Managed { name: String, device: PathBuf, command: String },
 }
 
 /// The number and the device name of each volume.
@@ -85,7 +85,10 @@ pub(crate) async fn create(node: &Node, name: &str) -> Vec<CreateError> {
             if !has_device && !is_managed {
                 errors.push(CreateError::NotRoot { name, device });
             } else if !has_device && !has_dependents(node, &name) {
-                errors.push(CreateError::Managed { name, device });
+                let id = format!("{name}-disk");
+                let parameters = [format!("volume={name}"), format!("device={}", device.display())];
+                let command = shell::command(&["resource", "create", &id, "disk", &parameters[0], &parameters[1]]);
+                errors.push(CreateError::Managed { name, device, command });
             }
         } else if let Err(why) = Device::attach_automatically(node.run_dir(), &name, volume, &device).await {
             errors.push(CreateError::Failed { name, device, why: why.to_string() });
@@ -144,7 +147,7 @@ fn name_holder(node: &Node, name: &str, obstacle: Option<AttachError>, mut error
         let device = device.display();
         refusal.sentence =
             format!("Device is held open by someone: {device} is attached; detach it when it is no longer used");
-        refusal.next = Some(format!("detach-device {name}"));
+        refusal.advice = Some(Box::new(Advice::command(&["detach-device", name])));
     }
     error
 }

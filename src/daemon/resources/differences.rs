@@ -19,7 +19,7 @@ use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 use shimai_model::state::ConnectionState;
 use shimai_replica::event::Command;
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, DifferenceSample, Differences};
 use tokio::sync::{RwLock, watch};
 
@@ -332,8 +332,8 @@ pub(crate) async fn refuse_promotion(running: &RunningResource) -> Result<(), Re
         "{} of this copy differ from the copy that applications have used. Repair them first, or promote with --force",
         size(bytes)
     );
-    let next = Some(format!("differences {}", running.name()));
-    Err(RequestError::Refused(Refusal { code: Code::State(StateRefusal::NoUpToDateDisk), sentence: message, next }))
+    let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, message);
+    Err(RequestError::Refused(refusal.next(format!("differences {}", running.name()))))
 }
 
 /// Keeps the cluster informed of a resource's differences, for its timeline and for planned moves. Ends with the resource.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use shimai_cluster::catalog::promises::{Consent, LocalChange, ReplicaVerb};
+use shimai_cluster::catalog::promises::{Consent, LocalChange, check_not_reserved};
 use shimai_config::Resource;
 use shimai_control::Request;
 use shimai_engine::{ClientRegistry, LinkTls, MemberLink, MemberLinks};
 use shimai_manager::joining::read_member_tls;
+use shimai_model::advice::ReplicaVerb;
 use tokio::sync::watch;
 
 use super::node::Node;
@@ -36,7 +37,7 @@ pub(crate) async fn refuse_manual_command(node: &Node, request: &Request, name: 
         _ => request.options.force,
     };
     let consent = if is_forced { Consent::Forced } else { Consent::Plain };
-    verb.check_not_reserved(node.name(), name, has_grants, consent)?;
+    check_not_reserved(verb, node.name(), name, has_grants, consent)?;
     let Some(manager) = node.try_manager().filter(|_| has_grants && !is_forced) else { return Ok(()) };
     // Without quorum the state may be old, and must not prevent a repair. Only the `invalidate` of a pair cannot be undone.
     let is_pair = || manager.consensus().latest().catalog().volumes.get(name).is_some_and(|it| !it.is_multi_copy);

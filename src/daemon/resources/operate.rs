@@ -507,13 +507,10 @@ fn standalone_refusal(status: &ResourceStatus) -> Option<Refusal> {
     let cause = status.peers.iter().find_map(|peer| peer.fault());
     // Connecting again would end the same way.
     let verb = if cause.is_some() { "why" } else { "connect" };
-    is_alone.then(|| Refusal {
-        code: Code::State(StateRefusal::NeedConnection),
-        sentence: with_cause(
-            format!("{} is StandAlone and is not trying to connect, so there is nothing to wait for", status.name),
-            cause,
-        ),
-        next: Some(format!("{verb} {}", status.name)),
+    is_alone.then(|| {
+        let fact =
+            format!("{} is StandAlone and is not trying to connect, so there is nothing to wait for", status.name);
+        Refusal::state(StateRefusal::NeedConnection, with_cause(fact, cause)).next(format!("{verb} {}", status.name))
     })
 }
 
@@ -534,17 +531,14 @@ fn unsynced_refusal(status: &ResourceStatus, number: u16) -> Option<Refusal> {
             (needs_sync(disk) || needs_sync(peer_disk)).then_some(StateRefusal::LowerThanOutdated)?
         }
     };
-    Some(Refusal {
-        code: Code::State(code),
-        sentence: format!(
-            "{}: volume {number} is {} here and {} on {}, and no resync is running, so there is nothing to wait for",
-            code.text(),
-            volume.disk,
-            theirs.peer_disk,
-            peer.name
-        ),
-        next: Some(format!("why {}", status.name)),
-    })
+    let message = format!(
+        "{}: volume {number} is {} here and {} on {}, and no resync is running, so there is nothing to wait for",
+        code.text(),
+        volume.disk,
+        theirs.peer_disk,
+        peer.name
+    );
+    Some(Refusal::state(code, message).next(format!("why {}", status.name)))
 }
 
 /// Builds a progress update for a resource that is connecting or resyncing.

@@ -10,7 +10,7 @@ use shimai_config::options::Settable;
 use shimai_config::{OptionOverride, Resource};
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::{Options, Request, Response, Verb};
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 
 use super::adjust;
 use super::node::Node;
@@ -138,11 +138,9 @@ fn refuse(now: &Resource, wanted: &Resource) -> Result<(), RequestError> {
         moved.or((now.is_multi_copy() && layout(now) != layout(wanted)).then_some("the protocol or the quorum"));
     let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };
     let name = &now.name;
-    Err(RequestError::Refused(Refusal {
-        code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
-        sentence: format!("{what} cannot change while {name} is up; nothing was changed"),
-        next: Some(format!("adjust {name}    (after adding it to the configuration)")),
-    }))
+    let message = format!("{what} cannot change while {name} is up; nothing was changed");
+    let next = format!("adjust {name}    (after adding it to the configuration)");
+    Err(RequestError::Refused(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(next)))
 }
 
 #[cfg(test)]

@@ -131,12 +131,12 @@ impl Rollout {
             // A node that misses the abort times out by itself.
             let _ = self.run_phase_on_all(RolloutPhase::Abort).await;
             // A dry run consists of this phase, and would fail in the same way.
-            let next = Some(format!("why {name}"));
-            let refuse = |message| RequestError::Command(Error::new(message).with_advice(next));
+            let next = format!("why {name}");
+            let refuse = |message| RequestError::Command(Error::new(message).next(next));
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
-        let next = Some(format!("adjust --all-nodes --dry-run {name}"));
-        let refuse = |message| RequestError::Command(Error::new(message).with_advice(next));
+        let next = format!("adjust --all-nodes --dry-run {name}");
+        let refuse = |message| RequestError::Command(Error::new(message).next(next));
         let undecided = "a node that received no decision keeps the change only if it is connected to its peers";
         let Err(why) = self.run_phase_on_all(RolloutPhase::Apply).await else {
             return self

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use shimai_config::{OptionOverride, Peer, Resource, Rules};
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::copies::CopyStatus;
-use shimai_control::refusal::StateRefusal;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
 use shimai_engine::shared_port::ExportSource;
@@ -238,7 +238,9 @@ impl RunningResource {
 
     /// Replaces the advice to create metadata if the disk has only grown.
     async fn explain_attach(&self, volume: usize, refusal: Refusal) -> Refusal {
-        let has_no_metadata = refusal.next.as_ref().is_some_and(|next| next.starts_with("create-md"));
+        // With this code, only a disk without any metadata gets advice.
+        let has_no_metadata =
+            refusal.code == Code::Configuration(ConfigurationRefusal::NoMetadata) && refusal.advice.is_some();
         let Some(state_dir) = self.state_dir.as_ref().filter(|_| has_no_metadata) else { return refusal };
         let Some(grown) = attach::grown_disk(self.name(), &self.resource().volumes[volume], state_dir).await else {
             return refusal;

@@ -10,9 +10,10 @@ use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::date::date;
+use shimai_model::advice::Advice;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_replica::event::Command;
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 
 use super::node::Node;
 use super::running::RunningResource;
@@ -42,7 +43,7 @@ pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &ReplySink
             "{name} has more than two hosts or a quorum, so it has no split brain; `shimai primary --force` keeps a \
              node's copy, and `shimai invalidate` discards it"
         );
-        return Err(refusal(message, Some(format!("why {name}"))));
+        return Err(refusal(message, Some(Advice::command(&["why", name]))));
     }
     match request.verb {
         Verb::SplitBrainUndo => undo(&running, &volumes, request, out).await,
@@ -92,12 +93,9 @@ async fn report(node: &Node, name: &str, request: &Request) -> Result<SplitBrain
     Ok(report)
 }
 
-fn refusal(message: String, next: Option<String>) -> RequestError {
-    RequestError::Refused(Refusal {
-        code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
-        sentence: message,
-        next,
-    })
+fn refusal(message: String, advice: Option<Advice>) -> RequestError {
+    let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
+    RequestError::Refused(advice.into_iter().fold(refusal, Refusal::advise))
 }
 
 /// Returns those of `volumes` that have a complete undo snapshot. Fails if none has one.
@@ -110,7 +108,7 @@ async fn with_undo_snapshot(running: &RunningResource, volumes: &[usize]) -> Res
     let found: Vec<usize> = volumes.iter().copied().filter(has).collect();
     if found.is_empty() {
         let message = format!("this node has no split-brain undo snapshot of {}", running.name());
-        return Err(refusal(message, Some(format!("split-brain show {}", running.name()))));
+        return Err(refusal(message, Some(Advice::command(&["split-brain", "show", running.name()]))));
     }
     Ok(found)
 }
@@ -212,10 +210,11 @@ fn check_cluster_allows(node: &Node, name: &str, keep: &str) -> Result<(), Reque
     let state = manager.consensus().latest();
     let holder = catalog::holder(&state, name).filter(|it| *it != keep && !catalog::is_in_sync(&state, name, keep));
     let Some(holder) = holder else { return Ok(()) };
-    let message = format!(
-        "cannot keep the writes of {keep} while the cluster grants {name} to {holder}; run `shimai node standby {holder} --wait`, then `shimai primary --force {name}` on {keep}, then `shimai node unstandby {holder}`, and resolve again"
+    let message = format!("cannot keep the writes of {keep} while the cluster grants {name} to {holder}");
+    let rest = format!(
+        "then `shimai primary --force {name}` on {keep}, then `shimai node unstandby {holder}`, and resolve again"
     );
-    Err(refusal(message, None))
+    Err(refusal(message, Some(Advice::cluster(&["node", "standby", holder, "--wait"]).note(rest))))
 }
 
 /// The two nodes of a split-brain resolution and the chosen winner, for building messages.
@@ -242,7 +241,7 @@ impl Resolution<'_> {
     }
 
     /// Returns the command to run on a peer that runs kernel DRBD or was unreachable.
-    fn peer_command(&self) -> String {
+    fn peer_command(&self) -> Advice {
         let Self { name, own, peer, keeps_ours, .. } = self;
         let (keep, drbd) = if *keeps_ours {
             let loses = format!("drbdadm secondary {name}; drbdadm connect --discard-my-data {name}");
@@ -250,7 +249,7 @@ impl Resolution<'_> {
         } else {
             (peer, format!("drbdadm connect {name}"))
         };
-        format!("on {peer}: shimai split-brain resolve --keep {keep} {name}    ({peer} runs DRBD: {drbd})")
+        Advice::command(&["split-brain", "resolve", "--keep", keep, name]).note(format!("{peer} runs DRBD: {drbd}"))
     }
 
     fn no_reply_message(&self, status: &ResourceStatus) -> String {
@@ -263,7 +262,7 @@ impl Resolution<'_> {
         let seconds = RESOLVE_TIMEOUT.as_secs();
         let side = if *keeps_ours { "keeps its writes" } else { "discards its writes" };
         format!(
-            "{own} {side} and is waiting for {peer}, which did not connect within {seconds} s{reason}\nnow {}",
+            "{own} {side} and is waiting for {peer}, which did not connect within {seconds} s{reason}\nnow on {peer}: {}",
             self.peer_command()
         )
     }
@@ -273,7 +272,7 @@ impl Resolution<'_> {
     fn explain(&self, error: RequestError, is_split: bool) -> RequestError {
         match error {
             RequestError::Refused(refusal) if is_split => {
-                RequestError::Refused(Refusal { next: Some(self.peer_command()), ..refusal })
+                RequestError::Refused(refusal.advise(self.peer_command().on(self.peer)))
             }
             other => other,
         }
@@ -288,10 +287,10 @@ mod tests {
     fn messages_name_the_command_to_run_on_the_peer() {
         let resolution =
             |keeps_ours| Resolution { name: "data", own: "alpha", peer: "bravo", keeps_ours, without_undo: false };
-        assert!(resolution(true).peer_command().contains("--keep alpha data"));
-        assert!(resolution(true).peer_command().contains("connect --discard-my-data data"));
-        assert!(resolution(false).peer_command().contains("--keep bravo data"));
-        assert!(!resolution(false).peer_command().contains("discard"));
+        assert!(resolution(true).peer_command().to_string().contains("--keep alpha data"));
+        assert!(resolution(true).peer_command().to_string().contains("connect --discard-my-data data"));
+        assert!(resolution(false).peer_command().to_string().contains("--keep bravo data"));
+        assert!(!resolution(false).peer_command().to_string().contains("discard"));
         assert!(resolution(true).resolved_message().starts_with("alpha keeps its writes; those of bravo"));
         assert!(resolution(false).resolved_message().starts_with("bravo keeps its writes; those of alpha"));
     }

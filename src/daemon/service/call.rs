@@ -107,7 +107,7 @@ pub(crate) fn call<'a>(
 
 async fn with_reviewed_advice(node: &Node, mut result: Result<Change, FailedRequest>) -> Result<Change, FailedRequest> {
     if let Err(FailedRequest { error, .. }) = &mut result {
-        cluster_advice::review_refusal(node, &mut error.message, &mut error.advice).await;
+        cluster_advice::review_refusal(node, error).await;
     }
     result
 }

@@ -21,6 +21,7 @@ use shimai_io::interfaces;
 use shimai_manager::joining::{self, AdmissionError, JoinError, JoinIntent, JoinToken, NewMember};
 use shimai_manager::{AdminReply, Manager, Progress};
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::state::DiskState;
 
@@ -129,7 +130,7 @@ pub(super) async fn execute_as(
 
 /// Replaces the advised commands that the cluster would refuse too.
 async fn with_reviewed_advice(node: &Node, mut error: Error) -> Error {
-    cluster_advice::review_refusal(node, &mut error.message, &mut error.advice).await;
+    cluster_advice::review_refusal(node, &mut error).await;
     error
 }
 
@@ -418,11 +419,10 @@ fn unfinished(message: String) -> Error {
 
 /// Handles `cluster destroy`: stops the manager and deletes this node's cluster state.
 async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String, Error> {
-    let refuse = |message: String, next: Option<&str>| Err(Error::new(message).with_advice(next.map(str::to_owned)));
     let dir = directory(node);
     let _turn = node.joins.turn().await;
     if !shimai_io::files::may_exist(&dir) {
-        return refuse("this node is not in a cluster".into(), None);
+        return Err(Error::new("this node is not in a cluster"));
     }
     let current = node.manager.read().await.clone();
     match &current {
@@ -430,7 +430,7 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
             let state = manager.consensus().latest();
             let own = manager.consensus().node();
             if state.name != name {
-                return refuse(format!("this node belongs to cluster {:?}, not {name:?}", state.name), None);
+                return Err(Error::new(format!("this node belongs to cluster {:?}, not {name:?}", state.name)));
             }
             let others: Vec<&str> = state.members.keys().map(String::as_str).filter(|other| *other != own).collect();
             if state.members.contains_key(own) && !others.is_empty() && !is_forced {
@@ -438,20 +438,20 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
                     "{} still count the vote of {own}; if they have removed it, or are permanently gone, add --force",
                     others.join(", ")
                 );
-                return refuse(message, Some(&format!("cluster leave {own}    (on another member)")));
+                return Err(
+                    Error::new(message).advise(Advice::cluster(&["cluster", "leave", own]).at("on another member"))
+                );
             }
             let running = manager.running_on(own);
             if !running.is_empty() && !is_forced {
-                let next = format!("node standby {own}");
-                return refuse(format!("{} is running on this node", running.join(", ")), Some(&next));
+                let message = format!("{} is running on this node", running.join(", "));
+                return Err(Error::new(message).advise(Advice::cluster(&["node", "standby", own])));
             }
         }
         None if !is_forced => {
-            return refuse(
-                "the manager is not running, so the services on this node are unknown; use --force to continue anyway"
-                    .into(),
-                None,
-            );
+            return Err(Error::new(
+                "the manager is not running, so the services on this node are unknown; use --force to continue anyway",
+            ));
         }
         None => {}
     }
@@ -463,7 +463,8 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     drop(current);
     if let Err(error) = stop_permanently(node).await {
         let remedy = "the manager has stopped, so stop the volume's clients and unmount it by hand";
-        return refuse(format!("{error}; {remedy}"), Some(&format!("cluster destroy --force --confirm {name}")));
+        let again = Advice::command(&["cluster", "destroy", "--force", "--confirm", name]);
+        return Err(Error::new(format!("{error}; {remedy}")).advise(again));
     }
     remove_store(&permit(dir.as_path(), Proof::Unwanted).expect("nothing objects to this proof"))?;
     member::member_name::publish(node);
@@ -530,5 +531,5 @@ fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> Error {
         }
         JoinError::Unreachable(_) | JoinError::Identity(_) | JoinError::Store(_) => None,
     };
-    Error::new(error.to_string()).with_advice(next)
+    Error::new(error.to_string()).with_next_line(next.as_deref())
 }

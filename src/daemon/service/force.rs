@@ -12,6 +12,7 @@ use shimai_cluster::status::Timestamp;
 use shimai_control::{Request, Response};
 use shimai_io::clock;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
 use shimai_model::state::{DiskState, Role};
 
@@ -87,7 +88,7 @@ async fn check_is_not_empty(node: &Node, name: &str) -> Result<(), RequestError>
     let message = format!(
         "cannot force {name} on {own}: its copy is empty, because the disk with its data is newer than the cluster log"
     );
-    Err(Error::new(message).next(command).into())
+    Err(Error::new(message).advise(command).into())
 }
 
 /// Fails for a copy that cannot start because its preparation keeps failing, as after a missed grow in a full pool.
@@ -136,7 +137,7 @@ async fn check_force_has_effect(node: &Node, running: &RunningResource) -> Resul
             "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or demote it, force it \
              again, and set target-role=Started"
         ))
-        .next(format!("resource meta {service} target-role=Unpromoted"))
+        .advise(Advice::cluster(&["resource", "meta", &service, "target-role=Unpromoted"]))
     };
     Err(error.into())
 }
@@ -175,7 +176,7 @@ fn replace_record(edit: &mut Edit<'_>, name: &str, set: Option<&CopySet>) -> Res
     }
     if let Some(holder) = catalog::holder(edit.state, name).filter(|holder| catalog::is_online(edit.state, holder)) {
         let message = format!("{holder} serves {name} with another set of hosts than this node's configuration has");
-        return Err(Error::new(message).next(format!("node standby {holder}")));
+        return Err(Error::new(message).advise(Advice::cluster(&["node", "standby", holder])));
     }
     edit.change_grant(name, GrantChange::Clear);
     if let Some(set) = set {

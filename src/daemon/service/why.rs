@@ -6,6 +6,7 @@ use shimai_cluster::catalog::Catalog;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_control::{Request, Response};
 use shimai_model::Error;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_watch::why::Why;
 
 use super::cluster_json::send_error;
@@ -105,7 +106,7 @@ fn why_ended(name: &str, is_managed: bool) -> Finding {
         name,
         RequestError::ThreadExited { name: name.to_owned() }.to_string(),
         "an internal error stops the resource immediately; acknowledged writes are on the disks, as after a crash",
-        if is_managed { "shimai status".to_owned() } else { format!("shimai up {name}") },
+        if is_managed { "shimai status".into() } else { Advice::verb(ReplicaVerb::Up, name) },
     )
 }
 
@@ -137,19 +138,20 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Finding, R
         && let Err(RequestError::Command(Error { message, advice, .. })) = multi_copy::check_management(node, name)
     {
         let rule = "the cluster's log records which copies have every acknowledged write";
-        let command = advice.map(|next| format!("shimai {next}")).unwrap_or_default();
-        return Ok(Code::NotUp.finding(name, message, rule, command));
+        return Ok(Code::NotUp.finding(name, message, rule, *advice.unwrap_or_default()));
     }
     if let Some(failure) = node.up_failure(name) {
         let fact = format!("{here}: the last attempt to bring it up failed: {failure}");
-        let command = format!("shimai up {name}    (after you have fixed the cause)");
+        let command = Advice::verb(ReplicaVerb::Up, name).condition("after you have fixed the cause");
         return Ok(Code::NotUp.finding(name, fact, "a resource must bind its addresses to come up", command));
     }
     let rule = match is_in_cluster {
         true => "the cluster starts and stops this resource, and does not run it on this node",
         false => "a newly started daemon runs no resources until they are brought up, or it is started with --up",
     };
-    Ok(Code::NotUp.finding(name, here, rule, format!("shimai up {name}")).on_nodes(is_in_cluster.then(|| node.name())))
+    Ok(Code::NotUp
+        .finding(name, here, rule, Advice::verb(ReplicaVerb::Up, name))
+        .on_nodes(is_in_cluster.then(|| node.name())))
 }
 
 fn unusable_configuration(name: &str, error: &RequestError) -> Finding {

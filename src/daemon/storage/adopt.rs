@@ -17,6 +17,7 @@ use shimai_config::syntax::Options;
 use shimai_config::{Config, MetaDisk, ResolveError, Resource};
 use shimai_manager::{Manager, SupportedLevel};
 use shimai_model::Error;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::copies::CopySet;
 use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 use shimai_model::state::{ConnectionState, DiskState, Role};
@@ -224,9 +225,8 @@ fn put_under_cluster_control(
         return Ok(());
     }
     if let Some((node, _)) = hosts.iter().find(|(_, host)| host.is_primary) {
-        return Err(Error::new(format!(
-            "cannot adopt {name}: the cluster must restart it, but it is Primary on {node}; run `shimai secondary {name}` there first"
-        )));
+        let message = format!("cannot adopt {name}: the cluster must restart it, but it is Primary on {node}");
+        return Err(Error::new(message).advise(Advice::verb(ReplicaVerb::Secondary, name).on(node)));
     }
     let generation = hosts.values().map(|host| host.generation).max().unwrap_or_default();
     if !hosts.values().all(|host| host.is_in_sync && host.generation == generation) {

@@ -220,7 +220,7 @@ pub(crate) fn reasons(objections: &[Error]) -> impl Iterator<Item = String> + us
 
 /// The error of a request that moves no copy because of these objections. Without any, the copies are even.
 pub(crate) fn refusal(objections: &[Error]) -> Option<Error> {
-    let next = objections.first()?.advice.clone().unwrap_or_else(|| "volume list".into());
+    let advice = objections.first()?.advice.as_deref().cloned().unwrap_or_else(|| "shimai volume list".into());
     let lines = std::iter::once("no copy can move to a node with fewer".to_owned()).chain(reasons(objections));
-    Some(Error::new(Vec::from_iter(lines).join("\n")).next(next))
+    Some(Error::new(Vec::from_iter(lines).join("\n")).advise(advice))
 }

@@ -268,7 +268,7 @@ fn blocked_rebuild(name: &str, node: &str, obstacle: &Error) -> Finding {
         name,
         format!("the rebuild of the copy on {node} is blocked: {why}"),
         "the rebuild continues by itself when the cause is gone",
-        format!("shimai {}", obstacle.advice.as_deref().unwrap_or("node list")),
+        obstacle.advice.as_deref().cloned().unwrap_or_else(|| "shimai node list".into()),
     )
 }
 

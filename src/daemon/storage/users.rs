@@ -17,6 +17,7 @@ use shimai_io::task::{boxed, spawn};
 use shimai_manager::agents::volume_users;
 use shimai_manager::{Device, Manager};
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -322,12 +323,11 @@ fn device_refusal(name: &str, users: &[UserView]) -> Error {
     clauses.push(format!("{name} cannot be restored while it is in use as a block device, even with --force"));
     let services: Vec<&str> =
         users.iter().filter(|user| user.kind == UserKind::Resource).map(|user| user.description.as_str()).collect();
-    let command = match services.is_empty() {
-        true => format!("detach-device {name}"),
-        false => format!("resource disable {} --wait", services.join(" ")),
+    let advice = match services.is_empty() {
+        true => Advice::command(&["detach-device", name]),
+        false => Advice::cluster(&[vec!["resource", "disable"], services, vec!["--wait"]].concat()),
     };
-    clauses.push(format!("run `shimai {command}` first"));
-    Error::of(ErrorKind::InUse, clauses.join("; "))
+    Error::of(ErrorKind::InUse, clauses.join("; ")).advise(advice)
 }
 
 /// One clause of a message for each user.

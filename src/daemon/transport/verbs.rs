@@ -18,14 +18,16 @@ use crate::storage::forward;
 /// Runs a request and returns its final response.
 pub(crate) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
     let work = async { perform(node, request, out).await.map_err(|error| with_unknown_name(node, request, error)) };
-    let mut response = within_timeout(request, out, Box::pin(work)).await;
-    // Cluster commands are reviewed earlier, because `--json` prints their refusal too.
-    if request.verb != Verb::Cluster
-        && let Response::Refused { sentence, next, .. } | Response::Failed { sentence, next, .. } = &mut response
-    {
-        cluster_advice::review_refusal(node, sentence, next).await;
+    match within_timeout(request, out, Box::pin(work)).await {
+        Ok(response) => response,
+        // Cluster commands are reviewed earlier, because `--json` prints their refusal too.
+        Err(error) if request.verb == Verb::Cluster => error.response(),
+        Err(error) => {
+            let advice = error.all_advice();
+            let replacements = cluster_advice::replacements(node, advice).await;
+            error.reviewed_response(&replacements)
+        }
     }
-    response
 }
 
 /// Reports a misspelt name in place of the missing `.res` file, which a cluster does not need.
@@ -38,18 +40,18 @@ fn with_unknown_name(node: &Node, request: &Request, error: RequestError) -> Req
     }
 }
 
-/// Runs the work of a request until its timeout, and returns the final response.
+/// Runs the work of a request until its timeout.
 pub(super) async fn within_timeout(
     request: &Request,
     out: &ReplySink,
     work: impl Future<Output = Result<Response, RequestError>>,
-) -> Response {
+) -> Result<Response, RequestError> {
     let subject = request.resource.as_deref().unwrap_or("all");
     out.set_waiting_for(format!("{} {subject}", request.verb));
     tracing::debug!(id = request.id, verb = %request.verb, resource = subject, "asked");
     // Keep the future alive after a timeout, so that `waited_for` still sees its subtasks.
     tokio::pin!(work);
-    let result = match request.options.timeout_ms.map(Duration::from_millis) {
+    match request.options.timeout_ms.map(Duration::from_millis) {
         None => work.await,
         Some(limit) => tokio::time::timeout(limit, &mut work).await.unwrap_or_else(|_| {
             Err(RequestError::TimedOut {
@@ -58,8 +60,7 @@ pub(super) async fn within_timeout(
                 verb: request.verb,
             })
         }),
-    };
-    result.unwrap_or_else(|error| error.response())
+    }
 }
 
 async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<Response, RequestError> {

@@ -155,7 +155,7 @@ fn open(path: &Path, direct: bool, claim: Claim, timeout: Duration) -> Result<Bl
 
 fn refusal(error: &BlockFileError, other: ConfigurationRefusal, claimed: ConfigurationRefusal) -> Refusal {
     let code = if error.is_in_use() { claimed } else { other };
-    Refusal { code: Code::Configuration(code), sentence: error.to_string(), next: None }
+    Refusal { code: Code::Configuration(code), sentence: error.to_string(), advice: None }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ impl ResourceLoop {
         let refuse = |code: ConfigurationRefusal, message: String| Refusal {
             code: Code::Configuration(code),
             sentence: message,
-            next: None,
+            advice: None,
         };
         let Some(paths) = self.spec.backing.get(volume).cloned().flatten() else {
             return callback(Err(refuse(
@@ -122,7 +122,7 @@ impl ResourceLoop {
             return false;
         };
         let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
-        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, next: None }));
+        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, advice: None }));
         true
     }
 

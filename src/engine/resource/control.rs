@@ -6,6 +6,7 @@ use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::status::{PathStatus, ResourceStatus};
 use shimai_control::vitals::Vitals;
 use shimai_io::ring::Operation;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::state::{DiskState, Role};
@@ -72,9 +73,10 @@ impl ResourceLoop {
                     let message = format!(
                         "this node cannot record its promotion, so the peer could later be promoted with old data: {error}"
                     );
-                    Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message).next(format!(
-                        "primary {name}    (after making the state directory writable; to accept that risk: shimai primary --force {name})"
-                    ))
+                    let advice = Advice::verb(ReplicaVerb::Primary, name)
+                        .condition("after making the state directory writable")
+                        .note(format!("to accept that risk: shimai primary --force {name}"));
+                    Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message).advise(advice)
                 }
             };
             self.on_command_result(id, Err(refusal));

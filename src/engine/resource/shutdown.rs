@@ -103,5 +103,5 @@ impl ResourceLoop {
 /// Returns the refusal for a request that arrives while the resource is stopping.
 pub(super) fn stopping_refusal() -> Refusal {
     let code = ConfigurationRefusal::Interrupted;
-    Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), next: None }
+    Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), advice: None }
 }

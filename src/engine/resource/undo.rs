@@ -64,7 +64,7 @@ impl ResourceLoop {
             let number = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
             let message = format!("volume {number} has no undo snapshot");
             let code = Code::Configuration(ConfigurationRefusal::InvalidRequest);
-            return callback(Err(Refusal { code, sentence: message, next: None }));
+            return callback(Err(Refusal { code, sentence: message, advice: None }));
         }
         self.exported_undo.insert(volume);
         callback(Ok(()));

@@ -384,7 +384,10 @@ fn a_coarse_bitmap_is_not_attached() {
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::NoMetadata));
     let expected = "the bitmap has 65536 bytes per bit; only 4096 bytes per bit are supported";
-    assert_eq!((refusal.sentence, refusal.next), (format!("{expected}: {}", node.disk().display()), None));
+    assert_eq!(
+        (refusal.sentence.clone(), refusal.next_line()),
+        (format!("{expected}: {}", node.disk().display()), None)
+    );
     assert!(std::fs::read(node.disk()).unwrap() == before, "nothing was changed");
 }
 
@@ -413,7 +416,7 @@ fn a_disk_whose_slots_all_belong_to_others_is_refused() {
     let refusal = node.attach().unwrap_err();
     let expected = "bitmap slots: 1 needed for the configured peers, 0 free of 1";
     assert_eq!(refusal.sentence, format!("{expected}: {}", node.disk().display()));
-    assert_eq!(refusal.next, None, "new metadata would lose what the slot says");
+    assert_eq!(refusal.next_line(), None, "new metadata would lose what the slot says");
 }
 
 #[test]
@@ -428,6 +431,6 @@ fn metadata_that_cannot_be_read_is_not_to_be_replaced() {
         write_at(&node, layout.superblock + at, bytes);
         let refusal = node.attach().unwrap_err();
         assert!(refusal.sentence.contains(words), "{refusal}");
-        assert_eq!(refusal.next.as_deref(), next, "{refusal}");
+        assert_eq!(refusal.next_line().as_deref(), next, "{refusal}");
     }
 }

@@ -29,6 +29,7 @@ use shimai_cluster::status::code;
 use shimai_io::files::{self, mount_point};
 use shimai_io::mount_table::MountEntry;
 use shimai_io::task::spawn_blocking;
+use shimai_model::shell;
 
 /// The monitor depth from which the probe also writes, as in `ocf:heartbeat:Filesystem`.
 const WRITE_DEPTH: u32 = 20;
@@ -216,9 +217,9 @@ impl MountParameters<'_> {
         // Only XFS has `nouuid`, which it needs beside a clone.
         let kept = self.options().filter(|it| !it.is_empty() && *it != "nouuid");
         let options = Vec::from_iter(kept.chain((found == "xfs").then_some("nouuid"))).join(",");
-        let text = format!(
-            "{volume} contains {found}, and not {kind}; run `shimai resource update {service} fstype={found} options={options}`"
-        );
+        let parameters = [format!("fstype={found}"), format!("options={options}")];
+        let command = shell::command(&["resource", "update", service, &parameters[0], &parameters[1]]);
+        let text = format!("{volume} contains {found}, and not {kind}; run `{command}`");
         Some(AgentResult::because(code::FAILED, text))
     }
 

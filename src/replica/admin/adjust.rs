@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::state::{ConnectionState, Role};
 use shimai_wire::framing::Stream;
 use shimai_wire::packet::{Packet, ReplicationProtocol};
@@ -103,31 +104,31 @@ impl Resource {
                 link.version() < VERSION_MIN
                     && (sent_options(now) != sent_options(wanted) || now.digests.integrity != wanted.digests.integrity),
                 ConfigurationRefusal::OnlineChangeNeedsPeer,
-                format!("disconnect {name}    (then adjust on both nodes)"),
+                Advice::verb(ReplicaVerb::Disconnect, name).note("then adjust on both nodes"),
             ),
             (
                 both_primary && !wanted.allow_two_primaries,
                 ConfigurationRefusal::BothPrimary,
-                format!("secondary {name}    (on one of them)"),
+                Advice::verb(ReplicaVerb::Secondary, name).at("on one of them"),
             ),
             (
                 both_primary && wanted.protocol != ReplicationProtocol::C,
                 ConfigurationRefusal::ProtocolCRequired,
-                format!("secondary {name}    (on one of them)"),
+                Advice::verb(ReplicaVerb::Secondary, name).at("on one of them"),
             ),
             (
                 is_verifying && now.verify_alg != wanted.verify_alg,
                 ConfigurationRefusal::VerifyRunning,
-                format!("wait-sync {name}"),
+                Advice::command(&["wait-sync", name]),
             ),
             (
                 is_resyncing && now.digests.csums != wanted.digests.csums,
                 ConfigurationRefusal::CsumsDuringResync,
-                format!("wait-sync {name}"),
+                Advice::command(&["wait-sync", name]),
             ),
         ];
         match rows.into_iter().find(|(is_refused, ..)| *is_refused) {
-            Some((_, code, next)) => Err(Refusal::configuration(code, code.text()).next(next)),
+            Some((_, code, advice)) => Err(Refusal::configuration(code, code.text()).advise(advice)),
             None => Ok(()),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
@@ -159,7 +160,8 @@ impl Resource {
             if let Err(code) = checked {
                 self.commands.forget_detach(id);
                 let message = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
-                let refusal = Refusal::state(code, message).next(format!("secondary {}", self.settings.name));
+                let refusal =
+                    Refusal::state(code, message).advise(Advice::verb(ReplicaVerb::Secondary, &self.settings.name));
                 return self.out.reply_to_command(id, Err(refusal));
             }
             if view.conn >= ConnectionState::Connected {
@@ -227,7 +229,7 @@ impl Resource {
             let message = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
                  once a majority of the cluster has recorded the loss";
             let refusal = Refusal::state(StateRefusal::PrimaryNop, message);
-            return Err(Refusal { next: Some("quorum status".into()), ..refusal });
+            return Err(refusal.next("quorum status"));
         }
         if !suspended && self.lease.gate().is_frozen() {
             self.peers.indices().for_each(|peer| self.drop_stalled_handshake(peer));

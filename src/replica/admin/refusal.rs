@@ -3,6 +3,7 @@
 use std::fmt;
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::advice::Advice;
 
 /// Why a command was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,8 +12,8 @@ pub struct Refusal {
     pub code: Code,
     /// A one-sentence explanation with the relevant facts.
     pub sentence: String,
-    /// A suggested next command, without the program's name (`connect data`).
-    pub next: Option<String>,
+    /// What the operator should run next.
+    pub advice: Option<Box<Advice>>,
 }
 
 /// DRBD's two families of error codes.
@@ -25,17 +26,27 @@ pub enum Code {
 }
 
 impl Refusal {
-    pub(crate) fn state(code: StateRefusal, sentence: impl Into<String>) -> Self {
-        Self { code: Code::State(code), sentence: sentence.into(), next: None }
+    pub fn state(code: StateRefusal, sentence: impl Into<String>) -> Self {
+        Self { code: Code::State(code), sentence: sentence.into(), advice: None }
     }
 
     pub fn configuration(code: ConfigurationRefusal, sentence: impl Into<String>) -> Self {
-        Self { code: Code::Configuration(code), sentence: sentence.into(), next: None }
+        Self { code: Code::Configuration(code), sentence: sentence.into(), advice: None }
     }
 
-    pub fn next(mut self, command: impl Into<String>) -> Self {
-        self.next = Some(command.into());
-        self
+    /// Suggests a command that needs no review, given as a line without the program's name (`connect data`).
+    pub fn next(self, command: impl Into<String>) -> Self {
+        self.advise(Advice::from_next(&command.into()))
+    }
+
+    /// Sets the advice. The cluster reviews its typed steps before they are printed.
+    pub fn advise(self, advice: Advice) -> Self {
+        Self { advice: Some(Box::new(advice)), ..self }
+    }
+
+    /// The line of the advice, without the program's name.
+    pub fn next_line(&self) -> Option<String> {
+        self.advice.as_ref()?.to_next()
     }
 }
 

@@ -19,6 +19,7 @@ use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::label::{Label, Owner};
 use shimai_metadata::superblock::Superblock;
+use shimai_model::advice::Advice;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::context::{Facts, PeerFacts};
@@ -207,8 +208,8 @@ impl Store {
             "the data of volume {number} is unrelated to the peer's or larger, and its disk has no owner label; check whether disks \
              have swapped names"
         );
-        let next = format!("primary --force {name}    (only if this is the right disk)");
-        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(next))
+        let advice = Advice::force_primary(name).condition("only if this is the right disk");
+        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).advise(advice))
     }
 }
 

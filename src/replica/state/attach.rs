@@ -6,6 +6,7 @@
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_generation as generation;
 use shimai_metadata::flags::DeviceFlags;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
@@ -138,8 +139,8 @@ impl Resource {
             true => "this disk may lack acknowledged writes that only the peer has".to_owned(),
             false => format!("this disk has generation {own}, but applications saw {}", state.generations.exposed),
         };
-        let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
-        Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message).next(next))
+        let advice = Advice::verb(ReplicaVerb::Secondary, &self.settings.name).note("unless the peer comes back");
+        Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message).advise(advice))
     }
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve

@@ -7,6 +7,7 @@
 
 use shimai_control::refusal::StateRefusal;
 use shimai_generation as generation;
+use shimai_model::advice::{Advice, ReplicaVerb, Step};
 use shimai_model::ids::CommandId;
 use shimai_model::mutants::Mutant;
 use shimai_model::state::{ConnectionState, DiskState, Role};
@@ -101,7 +102,7 @@ impl Resource {
                 let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, message);
                 return self.out.reply_to_command(
                     id,
-                    Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))),
+                    Err(refusal.advise(Advice::verb(ReplicaVerb::Secondary, name).then(Step::force_primary(name)))),
                 );
             }
             return self.out.reply_to_command(id, Ok(()));
@@ -240,41 +241,37 @@ impl Resource {
         let name = &towards.settings.name;
         match code {
             StateRefusal::TwoPrimaries => Refusal::state(code, format!("{}: {name} is Primary", code.text()))
-                .next(format!("secondary {resource}    (on {name})")),
+                .advise(Advice::verb(ReplicaVerb::Secondary, resource).on(name)),
             StateRefusal::NoUpToDateDisk => {
                 let view = self.view(volume, peer);
                 let is_connected = view.conn >= ConnectionState::Connected;
                 let message = format!("{}: volume {number} is {disk} here and {} on {name}", code.text(), view.pdsk);
-                let next = if disk == DiskState::Diskless && view.pdsk <= DiskState::Failed && is_connected {
-                    format!("attach {resource}/{number}    (on the node whose disk was in use last)")
+                let attach = Advice::command(&["attach", &format!("{resource}/{number}")]);
+                let last_resort = format!("if there is no other copy: shimai primary --force {resource}");
+                let advice = if disk == DiskState::Diskless && view.pdsk <= DiskState::Failed && is_connected {
+                    attach.at("on the node whose disk was in use last")
                 } else if disk == DiskState::Diskless {
-                    format!("attach {resource}/{number}")
+                    attach
                 } else if is_connected && view.pdsk <= DiskState::Failed {
                     // Forcing this node would discard acknowledged writes that only the peer's disk has.
                     let message = format!("{message}, where the disk that is not attached may hold newer data");
-                    let next = format!(
-                        "attach {resource}/{number}    (on {name}; if that disk is permanently lost: shimai \
-                         primary --force {resource})"
-                    );
-                    return Refusal::state(code, message).next(next);
+                    let force = format!("if that disk is permanently lost: shimai primary --force {resource}");
+                    return Refusal::state(code, message).advise(attach.on(name).note(force));
                 } else if is_connected {
-                    format!("primary --force {resource}")
+                    Advice::force_primary(resource)
                 } else if view.conn == ConnectionState::StandAlone {
-                    format!("connect {resource}    (if there is no other copy: shimai primary --force {resource})")
+                    Advice::command(&["connect", resource]).note(last_resort)
                 } else {
-                    format!(
-                        "up {resource}    (on {name}; this node is already trying to connect; if there is no other \
-                         copy: shimai primary --force {resource})"
-                    )
+                    let up = Advice::verb(ReplicaVerb::Up, resource).on(name);
+                    up.note("this node is already trying to connect").note(last_resort)
                 };
-                Refusal::state(code, message).next(next)
+                Refusal::state(code, message).advise(advice)
             }
             StateRefusal::PrimaryNop => {
                 let found = towards.changes.fence_result.as_deref().unwrap_or("its state is unknown");
-                Refusal::state(code, format!("{}: {found}", code.text())).next(format!(
-                    "up {resource}    (on {name}; if it is certainly not in use: shimai primary --force \
-                         {resource})"
-                ))
+                let force = format!("if it is certainly not in use: shimai primary --force {resource}");
+                let advice = Advice::verb(ReplicaVerb::Up, resource).on(name).note(force);
+                Refusal::state(code, format!("{}: {found}", code.text())).advise(advice)
             }
             code => Refusal::state(code, code.text()).next(format!("why {resource}")),
         }
@@ -643,7 +640,8 @@ impl Volume {
         let message = format!(
             "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
         );
-        Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("secondary {resource}    (on {name})"))
+        Refusal::state(StateRefusal::NoUpToDateDisk, message)
+            .advise(Advice::verb(ReplicaVerb::Secondary, resource).on(name))
     }
 
     /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.

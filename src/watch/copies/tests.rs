@@ -95,7 +95,7 @@ fn next_command_fits_the_state_of_the_copy_and_never_repeats_why_on_this_node() 
         let mut status = CopyStatus { node: own.into(), ..healthy() };
         let copy = &mut status.copies[1];
         (copy.reason, copy.is_offline, copy.is_resyncing) = (Some("a reason".into()), is_offline, is_resyncing);
-        warnings("r", &status).remove(0).command
+        warnings("r", &status).remove(0).advice.to_string()
     };
     assert_eq!(command("a", false, false), "shimai why r    (on b)");
     assert_eq!(command("b", false, false), "");

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use shimai_api::ErrorKind;
 use shimai_cluster::catalog::format_size;
 use shimai_io::{clock, files};
+use shimai_model::shell;
 use shimai_model::text::printable;
 
 use super::record::{Record, StateDirectory};
@@ -159,13 +160,11 @@ pub(super) fn find_file_system(
         Signature::Other(kind) => format!("{source} has {kind} in place of a file system"),
         Signature::PartitionTable | Signature::Unknown => format!("{source} has no file system"),
     };
-    let message = match &record.snapshot {
-        Some((volume, name)) => {
-            format!("{problem}; for a block device, run `shimai volume attach {volume} --snapshot {name}`")
-        }
-        None => format!("{problem}; for a block device, run `shimai volume create NAME --from-backup {source}`"),
+    let command = match &record.snapshot {
+        Some((volume, name)) => shell::command(&["volume", "attach", volume, "--snapshot", name]),
+        None => shell::command(&["volume", "create", "NAME", "--from-backup", &record.source]),
     };
-    Err(refusal(ErrorKind::Refused, message))
+    Err(refusal(ErrorKind::Refused, format!("{problem}; for a block device, run `{command}`")))
 }
 
 fn choose_partition(image: &File, bytes: u64, source: &str, wanted: Option<u32>) -> Result<(Range<u64>, Signature)> {

@@ -27,6 +27,7 @@ use shimai_api::{ApiError, ErrorKind};
 use shimai_io::loop_device::TemporaryDevice;
 use shimai_io::{file_system, files, mount_table};
 use shimai_manager::agents::mount_users;
+use shimai_model::shell;
 use shimai_model::text::printable;
 use shimai_model::text::table;
 use shimai_model::warning;
@@ -168,7 +169,8 @@ fn mount(common: &Common, source: &Path, directory: &Path, arguments: &MountArgu
     } else {
         let source = printable(&record.source);
         let directory = record.directory.display();
-        tell!("{source} is mounted read-only on {directory}; to end that, run `shimai umount {directory}`");
+        let command = shell::command(&["umount", &directory.to_string()]);
+        tell!("{source} is mounted read-only on {directory}; to end that, run `{command}`");
     }
     Ok(())
 }
@@ -208,7 +210,8 @@ fn check_directory(common: &Common, path: &Path) -> Result<()> {
     for (_, record) in StateDirectory::of_directory(common, path)? {
         if is_mounted(&record)? {
             let message = format!("{directory} already has the mount of {}", printable(&record.source));
-            return Err(ApiError::new(ErrorKind::Exists, message).next(format!("umount {directory}")).into());
+            let next = shell::join(&["umount", &directory.to_string()]);
+            return Err(ApiError::new(ErrorKind::Exists, message).next(next).into());
         }
     }
     for volume in fetch_view(&common.socket(), Some(VIEW_TIMEOUT)).unwrap_or_default().volumes {
@@ -300,8 +303,9 @@ fn clean_up(common: &Common, state: &StateDirectory, record: &Record) -> Result<
         return Err(refusal(ErrorKind::Unfinished, message));
     }
     if state.exists()? {
+        let command = shell::command(&["umount", &directory.to_string()]);
         server::finish(&common.socket(), state, record)
-            .with_context(|| format!("the mount has not ended completely; run `shimai umount {directory}`"))?;
+            .with_context(|| format!("the mount has not ended completely; run `{command}`"))?;
     }
     Ok(())
 }

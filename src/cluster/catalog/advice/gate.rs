@@ -1,20 +1,19 @@
 //! Reviews advice on the current state, and replaces what the cluster would refuse.
 //!
-//! Invariant: a gate plans at most [`REVIEWS_MAX`] changes, however many lines it gets.
+//! Invariant: a gate plans at most [`REVIEWS_MAX`] changes, however much advice it gets.
 
 use std::collections::BTreeMap;
 
-use super::{Advice, AdvisedAction, PROGRAM, Place, sentences, with_notes};
-use crate::catalog::promises::{self, Consent, LocalChange, ReplicaVerb, ReviewOptions};
+use super::storage;
+use crate::catalog::promises::{self, Consent, LocalChange, ReviewOptions};
 use crate::catalog::{Edit, plan_configuration, users};
-use crate::commands::{
-    self, AdminOperation, ClusterCommand, CommandError, MembershipCommand, ParsedCommand, service_control,
-};
+use crate::commands::{self, AdminOperation, ClusterCommand, MembershipCommand, ParsedCommand, service_control};
 use crate::configuration::tree;
 use crate::scheduler::effective;
 use crate::state::{ClusterState, Entry, LeaderId};
 use crate::status::Timestamp;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, Place, ReplicaVerb, Step};
 
 /// The number of different lines that one gate reviews. Each can cost a few runs of the scheduler.
 const REVIEWS_MAX: usize = 8;
@@ -22,11 +21,11 @@ const REVIEWS_MAX: usize = 8;
 /// How many refusals the gate follows from one line.
 const FOLLOWED_MAX: usize = 3;
 
-/// What precedes the advice at the end of a cluster command's message.
-const BEFORE_INLINE_NEXT: &str = " (next: ";
+/// The arguments that the operator has to fill in.
+const PLACEHOLDERS: [&str; 5] = ["NODE", "OLD", "CLIENT", "DIRECTORY", "DISK"];
 
-/// Returns the line that starts a resource on a node, or `None` if it runs there.
-pub type StartAdvice<'a> = &'a dyn Fn(&str, &str) -> Option<String>;
+/// Returns the advice that starts a resource on a node, or `None` if it runs there.
+pub type StartAdvice<'a> = &'a dyn Fn(&str, &str) -> Option<Advice>;
 
 /// The review of the advice in one reply.
 pub struct AdviceGate<'a> {
@@ -38,7 +37,7 @@ pub struct AdviceGate<'a> {
     has_quorum: bool,
     start: StartAdvice<'a>,
     /// The replacement of each line that was reviewed, or `None` if it was accepted. Many findings have the same advice.
-    reviewed: BTreeMap<String, Option<String>>,
+    reviewed: BTreeMap<Advice, Option<Advice>>,
 }
 
 impl<'a> AdviceGate<'a> {
@@ -54,139 +53,98 @@ impl<'a> AdviceGate<'a> {
         Self { state, now, node, has_quorum, start, reviewed: BTreeMap::new() }
     }
 
-    /// Reviews the command of a finding.
-    pub fn review_line(&mut self, line: &mut String) {
-        if let Some(replacement) = Advice::parse(line).and_then(|advice| self.replacement(&advice)) {
-            *line = replacement;
+    /// Reviews the advice of a finding.
+    pub fn review(&mut self, advice: &mut Advice) {
+        if let Some(replacement) = self.replacement(advice) {
+            *advice = replacement;
         }
     }
 
-    /// Reviews the commands in the message of a refusal, and its `next`, which lacks the program's name.
-    pub fn review_refusal(&mut self, message: &mut String, next: &mut Option<String>) {
-        if let Some(command) = next {
-            *command = self.reviewed_next(&format!("{PROGRAM}{command}"));
-        }
-        let lines = Vec::from_iter(message.split('\n').map(|line| self.reviewed_sentence(line, next)));
-        *message = lines.join("\n");
-    }
-
-    /// Reviews one line of a message. A refused command loses its clause, and its replacement becomes `next` if there is none.
-    fn reviewed_sentence(&mut self, line: &str, next: &mut Option<String>) -> String {
-        if let Some(command) = line.strip_prefix("next: ").filter(|it| it.starts_with(PROGRAM)) {
-            return format!("next: {PROGRAM}{}", self.reviewed_next(command));
-        }
-        let inline = line.strip_suffix(')').and_then(|line| line.split_once(BEFORE_INLINE_NEXT));
-        if let Some((sentence, command)) = inline.filter(|(_, command)| command.starts_with(PROGRAM)) {
-            let mut own_next = Some(self.reviewed_next(command));
-            let sentence = self.reviewed_sentence(sentence, &mut own_next);
-            return format!("{sentence}{BEFORE_INLINE_NEXT}{PROGRAM}{})", own_next.unwrap_or_default());
-        }
-        let Some((position, advice)) = sentences::first_change(line) else { return line.to_owned() };
-        // The sentence says in its own words where to run the command.
-        let advice = advice.note("on some node");
-        let Some(replacement) = self.replacement(&advice) else { return line.to_owned() };
-        next.get_or_insert_with(|| self.without_program(&replacement, &advice));
-        sentences::without_clause(line, position)
-    }
-
-    /// The reviewed `line`, without the program's name.
-    fn reviewed_next(&mut self, line: &str) -> String {
-        match Advice::parse(line).and_then(|advice| Some((self.replacement(&advice)?, advice))) {
-            Some((replacement, advice)) => self.without_program(&replacement, &advice),
-            None => line[PROGRAM.len()..].to_owned(),
+    /// Reviews the advice of a refusal. A reply cannot advise another program, such as `systemctl`, but `why` can.
+    pub fn review_refusal(&mut self, advice: &mut Advice) {
+        if let Some(replacement) = self.replacement(advice) {
+            *advice = if replacement.to_next().is_some() { replacement } else { self.why(advice) };
         }
     }
 
-    /// A refusal cannot advise another program, such as `systemctl`. `why` can.
-    fn without_program(&self, replacement: &str, replaced: &Advice<'_>) -> String {
-        replacement.strip_prefix(PROGRAM).map_or_else(|| self.why(replaced), str::to_owned)
-    }
-
-    /// The line to print in place of `advice`, or `None` if that is accepted.
-    fn replacement(&mut self, advice: &Advice<'_>) -> Option<String> {
-        if !advice.actions.iter().any(|action| self.needs_review(advice, action)) {
+    /// What to print in place of `advice`, or `None` if that is accepted.
+    fn replacement(&mut self, advice: &Advice) -> Option<Advice> {
+        if !advice.steps.iter().any(|step| self.needs_review(advice, step)) {
             return None;
         }
-        let line = advice.to_string();
-        if let Some(known) = self.reviewed.get(&line) {
+        if let Some(known) = self.reviewed.get(advice) {
             return known.clone();
         }
         if self.reviewed.len() >= REVIEWS_MAX {
-            return Some(format!("{PROGRAM}{}", self.why(advice)));
+            return Some(self.why(advice));
         }
         let replacement = match cluster_equivalent(advice, self.node, self.start).filter(|_| self.is_managed(advice)) {
-            Some(equivalent) => {
-                Advice::parse(&equivalent).and_then(|it| self.follow(&it, 0)).or(Some(equivalent.clone()))
-            }
+            Some(equivalent) => self.follow(&equivalent, 0).or(Some(equivalent)),
             None => self.follow(advice, 0),
         };
-        self.reviewed.insert(line, replacement.clone());
+        self.reviewed.insert(advice.clone(), replacement.clone());
         replacement
     }
 
     /// Returns `None` if `advice` is accepted. Otherwise it returns what its refusal advises, with the reason as a note.
-    fn follow(&self, advice: &Advice<'_>, followed: usize) -> Option<String> {
-        let refusal = self.review(advice).err()?;
-        let in_message = || sentences::commands(&refusal.message).next().map(|(_, command)| command.to_owned());
-        let next = refusal.advice.as_ref().map(|next| format!("{PROGRAM}{next}")).or_else(in_message);
-        let next = next.unwrap_or_else(|| self.explanation(advice));
-        let line = match Advice::parse(&next) {
-            // The operator has not seen the message that explains why something should be discarded.
-            Some(own) if followed == FOLLOWED_MAX || own.actions.iter().any(AdvisedAction::is_destructive) => {
-                self.explanation(advice)
-            }
+    fn follow(&self, advice: &Advice, followed: usize) -> Option<Advice> {
+        let refusal = self.review_steps(advice).err()?;
+        // The operator has not seen the message that explains why something should be discarded.
+        let may_follow =
+            |own: &Advice| own.is_text() || followed < FOLLOWED_MAX && !own.steps.iter().any(is_destructive);
+        let replacement = match refusal.advice.filter(|own| may_follow(own)) {
             Some(own) => match self.follow(&own, followed + 1) {
                 Some(replacement) => return Some(replacement),
-                None => next.clone(),
+                None => *own,
             },
-            None => next.clone(),
+            None => self.explanation(advice),
         };
-        Some(with_notes(&line, &[sentences::first_clause(&refusal.message)]))
+        Some(replacement.note(abridged(&refusal.message)))
     }
 
-    fn needs_review(&self, advice: &Advice<'_>, action: &AdvisedAction<'_>) -> bool {
-        match action {
+    fn needs_review(&self, advice: &Advice, step: &Step) -> bool {
+        match step {
             // No repair makes the cluster accept such a command.
-            AdvisedAction::Verb { .. } => self.is_managed(advice),
-            AdvisedAction::Cluster(_) | AdvisedAction::Storage(_) => {
-                self.has_quorum && !advice.has_condition() && !action.has_placeholder()
+            Step::Verb { .. } => self.is_managed(advice),
+            Step::Cluster(_) | Step::Storage(_) => {
+                self.has_quorum && advice.condition.is_none() && !has_placeholder(step)
             }
-            AdvisedAction::Other(_) => false,
+            Step::Text(_) => false,
         }
     }
 
     /// Whether the advice has one of DRBD's commands for a resource that the cluster runs.
-    fn is_managed(&self, advice: &Advice<'_>) -> bool {
+    fn is_managed(&self, advice: &Advice) -> bool {
         let is_managed =
-            |resource| self.state.configuration().and_then(|it| effective::service_of(it, resource)).is_some();
-        advice.actions.iter().any(|it| matches!(it, AdvisedAction::Verb { resource, .. } if is_managed(*resource)))
+            |resource: &str| self.state.configuration().and_then(|it| effective::service_of(it, resource)).is_some();
+        advice.steps.iter().any(|it| matches!(it, Step::Verb { resource, .. } if is_managed(resource)))
     }
 
     /// Reviews each command on the state that the commands before it would leave.
-    fn review(&self, advice: &Advice<'_>) -> Result<(), Error> {
+    fn review_steps(&self, advice: &Advice) -> Result<(), Error> {
         let mut changed: Option<ClusterState> = None;
         let mut pending: Option<Entry> = None;
-        for action in advice.actions.iter().filter(|action| self.needs_review(advice, action)) {
+        for step in advice.steps.iter().filter(|step| self.needs_review(advice, step)) {
             if let Some(entry) = pending.take() {
                 let applied = changed.get_or_insert_with(|| self.state.clone()).apply(LeaderId::default(), &entry);
                 applied.map_err(|refusal| Error::new(refusal.to_string()))?;
             }
             let state = changed.as_ref().unwrap_or(self.state);
-            match action {
-                AdvisedAction::Verb { verb, resource, words } => {
-                    let consent = if words.contains(&"--force") { Consent::Forced } else { Consent::Plain };
-                    self.review_verb(state, advice.place(), *verb, resource, consent)?;
+            match step {
+                Step::Verb { verb, resource, is_forced, .. } => {
+                    let consent = if *is_forced { Consent::Forced } else { Consent::Plain };
+                    self.review_verb(state, &advice.place, *verb, resource, consent)?;
                 }
-                AdvisedAction::Storage(action) => {
+                Step::Storage(action) => {
                     let mut edit = Edit::new(state, self.now, self.now.0);
-                    action.plan(&mut edit, self.node)?;
+                    storage::plan(action, &mut edit, self.node)?;
                     pending = edit.into_reviewed_entry(0, self.node);
                     if let Some(entry) = &pending {
                         promises::review(state, entry, &ReviewOptions::default(), self.now)?;
                     }
                 }
-                AdvisedAction::Cluster(words) => pending = self.review_command(state, words)?,
-                AdvisedAction::Other(_) => {}
+                Step::Cluster(words) => pending = self.review_command(state, words)?,
+                Step::Text(_) => {}
             }
         }
         Ok(())
@@ -195,7 +153,7 @@ impl<'a> AdviceGate<'a> {
     fn review_verb(
         &self,
         state: &ClusterState,
-        place: Place<'_>,
+        place: &Place,
         verb: ReplicaVerb,
         resource: &str,
         consent: Consent,
@@ -204,16 +162,16 @@ impl<'a> AdviceGate<'a> {
         let review_on = |node: &str| promises::review_local(state, node, &change, consent, self.now).map(drop);
         match place {
             Place::Here => review_on(self.node),
-            Place::Named(node) if state.members.contains_key(node) => review_on(node),
+            Place::Node(node) if state.members.contains_key(node) => review_on(node),
             // The peer runs kernel DRBD.
-            Place::Named(_) => Ok(()),
-            Place::Described if state.members.keys().any(|node| review_on(node).is_ok()) => Ok(()),
-            Place::Described => review_on(self.node),
+            Place::Node(_) => Ok(()),
+            Place::Described(_) if state.members.keys().any(|node| review_on(node).is_ok()) => Ok(()),
+            Place::Described(_) => review_on(self.node),
         }
     }
 
     /// Reviews a command of the cluster language, and returns its entry if it has one.
-    fn review_command(&self, state: &ClusterState, words: &[&str]) -> Result<Option<Entry>, Error> {
+    fn review_command(&self, state: &ClusterState, words: &[String]) -> Result<Option<Entry>, Error> {
         let command = ClusterCommand::parse(words);
         let options = ReviewOptions::of_command(&command);
         let mut edit = Edit::new(state, self.now, self.now.0);
@@ -226,31 +184,63 @@ impl<'a> AdviceGate<'a> {
     }
 
     /// The volume, service or member that the advice concerns.
-    fn subject<'b>(&self, advice: &Advice<'b>) -> Option<&'b str> {
-        let is_service =
-            |id: &&str| self.state.configuration().is_some_and(|it| tree::find(&it.services, id).is_some());
-        advice.actions.iter().find_map(|action| match action {
-            AdvisedAction::Verb { resource, .. } => Some(*resource),
-            AdvisedAction::Storage(action) => Some(action.subject()),
-            AdvisedAction::Cluster(words) => {
-                words.iter().copied().skip(2).find(|word| is_service(word) || self.state.members.contains_key(*word))
-            }
-            AdvisedAction::Other(_) => None,
+    fn subject<'b>(&self, advice: &'b Advice) -> Option<&'b str> {
+        let is_service = |id: &str| self.state.configuration().is_some_and(|it| tree::find(&it.services, id).is_some());
+        advice.steps.iter().find_map(|step| match step {
+            Step::Verb { resource, .. } => Some(resource.as_str()),
+            Step::Storage(action) => Some(action.subject()),
+            Step::Cluster(words) => words
+                .iter()
+                .map(String::as_str)
+                .skip(2)
+                .find(|word| is_service(word) || self.state.members.contains_key(*word)),
+            Step::Text(_) => None,
         })
     }
 
-    /// The `why` that reviews the advice about the same subject first, without the program's name.
-    fn why(&self, advice: &Advice<'_>) -> String {
-        self.subject(advice).map_or_else(|| "status".to_owned(), |subject| format!("why {subject}"))
+    /// The `why` that reviews the advice about the same subject first.
+    fn why(&self, advice: &Advice) -> Advice {
+        self.subject(advice).map_or_else(|| Advice::command(&["status"]), |subject| Advice::command(&["why", subject]))
     }
 
-    /// The line that shows the subject of refused advice.
-    fn explanation(&self, advice: &Advice<'_>) -> String {
+    /// The command that shows the subject of refused advice.
+    fn explanation(&self, advice: &Advice) -> Advice {
         match self.subject(advice).filter(|subject| self.state.catalog().volumes.contains_key(*subject)) {
-            Some(volume) => format!("shimai volume show {volume}"),
-            None => format!("{PROGRAM}{}", self.why(advice)),
+            Some(volume) => Advice::command(&["volume", "show", volume]),
+            None => self.why(advice),
         }
     }
+}
+
+/// Whether the operator has to fill in an argument, such as `NODE`.
+fn has_placeholder(step: &Step) -> bool {
+    let is_placeholder = |word: &str| PLACEHOLDERS.contains(&word.rsplit('=').next().unwrap_or(word));
+    match step {
+        Step::Cluster(words) => words.iter().any(|word| is_placeholder(word)),
+        Step::Storage(action) => action.words().into_iter().any(is_placeholder),
+        Step::Verb { .. } | Step::Text(_) => false,
+    }
+}
+
+/// Whether the command discards data, a cluster resource or a member.
+fn is_destructive(step: &Step) -> bool {
+    match step {
+        Step::Cluster(words) => {
+            matches!(
+                Vec::from_iter(words.iter().map(String::as_str))[..],
+                ["resource", "delete", ..] | ["cluster", "leave", ..]
+            )
+        }
+        Step::Storage(action) => action.is_destructive(),
+        Step::Verb { verb, is_forced, .. } => *is_forced || *verb == ReplicaVerb::Invalidate,
+        Step::Text(_) => false,
+    }
+}
+
+/// The beginning of a message, which says what has failed, to fit into a note.
+fn abridged(message: &str) -> &str {
+    let end = ["\n", "; ", ". "].into_iter().filter_map(|separator| message.find(separator)).min();
+    &message[..end.unwrap_or(message.len())]
 }
 
 /// Plans a command of the cluster language as the admin API does. One that does not change the log leaves the edit unchanged.
@@ -277,34 +267,35 @@ fn plan_command(edit: &mut Edit<'_>, arguments: &[String], consent: Consent) -> 
             }
             return Ok(());
         }
-        // A sentence can name a command without its arguments.
-        Ok(_) | Err(CommandError::Missing { .. }) => return Ok(()),
+        Ok(_) => return Ok(()),
         Err(error) => return Err(refused(&error)),
     };
     plan_configuration(edit, &mut change, consent, "", "")
 }
 
-/// Replaces `up` and `down` in a line about a resource that the cluster manages. Unlike the gate, it plans nothing.
-pub fn for_managed_resource(line: &mut String, node: &str, start: StartAdvice<'_>) {
-    if let Some(equivalent) = Advice::parse(line).and_then(|advice| cluster_equivalent(&advice, node, start)) {
-        *line = equivalent;
+/// Replaces `up` and `down` in advice about a resource that the cluster manages. Unlike the gate, it plans nothing.
+pub fn for_managed_resource(advice: &mut Advice, node: &str, start: StartAdvice<'_>) {
+    if let Some(equivalent) = cluster_equivalent(advice, node, start) {
+        *advice = equivalent;
     }
 }
 
-/// The line by which the cluster starts or restarts a replica, for advice to do that by hand.
-fn cluster_equivalent(advice: &Advice<'_>, own: &str, start: StartAdvice<'_>) -> Option<String> {
-    let (node, notes) = match advice.place() {
+/// The commands by which the cluster starts or restarts a replica, for advice to do that by hand.
+fn cluster_equivalent(advice: &Advice, own: &str, start: StartAdvice<'_>) -> Option<Advice> {
+    let (node, notes) = match &advice.place {
         Place::Here => (own, &advice.notes[..]),
-        // The first two notes say that the command is for the peer.
-        Place::Named(peer) => (peer, advice.notes.get(2..).unwrap_or_default()),
-        Place::Described => return None,
+        // The first note says that the command is for the peer.
+        Place::Node(peer) => (peer.as_str(), advice.notes.get(1..).unwrap_or_default()),
+        Place::Described(_) => return None,
     };
-    let line = match &advice.actions[..] {
-        [AdvisedAction::Verb { verb: ReplicaVerb::Up, resource, .. }] => start(resource, node)?,
-        [AdvisedAction::Verb { verb: ReplicaVerb::Down, resource, .. }, _, ..] => {
-            format!("shimai resource restart {resource} {node}")
+    let mut equivalent = match &advice.steps[..] {
+        [Step::Verb { verb: ReplicaVerb::Up, resource, .. }] => start(resource, node)?,
+        [Step::Verb { verb: ReplicaVerb::Down, resource, .. }, _, ..] => {
+            Advice::cluster(&["resource", "restart", resource, node])
         }
         _ => return None,
     };
-    Some(with_notes(&line, notes))
+    equivalent.condition = equivalent.condition.or_else(|| advice.condition.clone());
+    equivalent.notes.extend_from_slice(notes);
+    Some(equivalent)
 }

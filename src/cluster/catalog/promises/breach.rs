@@ -8,13 +8,15 @@ use super::Consent;
 use super::planned_state::PlannedState;
 use crate::catalog::Volume;
 use crate::catalog::writers::WriterId;
+use crate::commands::safety::Separation;
 use crate::state::ClusterState;
+use shimai_model::advice::Advice;
 
 /// One broken promise. A refusal names the first in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Breach {
-    /// The configuration is unsafe in any state of the cluster, for the reason in the sentence.
-    UnsafeConfiguration(String),
+    /// The configuration is unsafe in any state of the cluster, for the reason in the sentence. The advice avoids that.
+    UnsafeConfiguration(String, Option<Advice>),
     /// A volume has no cluster resource.
     ResourceMissing {
         volume: String,
@@ -86,7 +88,9 @@ pub(crate) enum Breach {
     AddressLeavesVolume {
         volume: String,
     },
-    /// A service can run without the mount or disk that it has depended on. The sentence names the command that restores that.
+    /// A change removes the dependency of a service on its mount or disk.
+    DependencyLost(Separation),
+    /// A service would run without its mount or disk, as the sentence says.
     ServiceWithoutStorage(String),
     /// A manual start or promotion gives a service one instance too many. `node` has another one.
     RunsTwice {
@@ -103,12 +107,14 @@ pub(crate) enum Breach {
     /// `remedy` is the command that ends this.
     CopiesYield {
         volume: String,
-        remedy: String,
+        remedy: Advice,
     },
     /// The plan does not carry out a move, for the reason in the sentence.
     CannotFinish {
         service: String,
         reason: String,
+        /// What removes the obstacle, if one command does.
+        remedy: Option<Advice>,
     },
     /// The plan moves a service, or its promoted role, to `node`, and the next plan moves it on to `preferred`.
     MoveUndone {
@@ -211,6 +217,7 @@ impl Breach {
             | Self::AddressTwice { .. }
             | Self::AddressLeavesVolume { .. }
             | Self::CopiesYield { .. }
+            | Self::DependencyLost(_)
             | Self::ServiceWithoutStorage(_)
             | Self::RunsTwice { .. }
             | Self::StorageMissing { .. }
@@ -238,8 +245,9 @@ impl Breach {
             | Self::SnapshotLost { volume, .. }
             | Self::DerivedResourceMissing { volume, .. }
             | Self::AddressLeavesVolume { volume } => Some(volume),
-            Self::UnsafeConfiguration(_)
+            Self::UnsafeConfiguration(..)
             | Self::AddressOfMember { .. }
+            | Self::DependencyLost(_)
             | Self::ServiceWithoutStorage(_)
             | Self::RunsTwice { .. }
             | Self::StorageMissing { .. }

@@ -4,6 +4,7 @@ use super::breach::Breach;
 use super::planned_state::PlannedState;
 use crate::configuration::score::Score;
 use crate::configuration::{Colocation, Configuration, Role, ServiceKind, tree};
+use shimai_model::advice::Advice;
 
 /// The breaches of the volume `name`, which the primitive `service` runs.
 pub(super) fn breaches(planned: &PlannedState<'_>, name: &str, service: &str) -> Vec<Breach> {
@@ -22,10 +23,14 @@ pub(super) fn breaches(planned: &PlannedState<'_>, name: &str, service: &str) ->
         it.dependent == root.id && it.score == Score::NEVER && it.dependent_role != Some(Role::Promoted)
     };
     let mut remedies = Vec::from_iter(
-        configuration.colocations.iter().filter(keeps_apart).map(|it| format!("constraint remove {}", it.id)),
+        configuration
+            .colocations
+            .iter()
+            .filter(keeps_apart)
+            .map(|it| Advice::cluster(&["constraint", "remove", &it.id])),
     );
     let is_exclusive = configuration.policies.get(&root.id).is_some_and(|policy| policy.is_exclusive);
-    remedies.extend(is_exclusive.then(|| format!("service update {} exclusive=", root.id)));
+    remedies.extend(is_exclusive.then(|| Advice::cluster(&["service", "update", &root.id, "exclusive="])));
     found.extend(remedies.into_iter().map(|remedy| Breach::CopiesYield { volume: name.into(), remedy }));
 
     for used in planned.uses().iter().filter(|it| it.resource == name) {
@@ -42,8 +47,7 @@ fn on_cloned_member(configuration: &Configuration, colocation: &Colocation) -> O
     let ServiceKind::Clone(inner) = &root.kind else { return None };
     (root.id != *dependent && inner.id != *dependent).then(|| {
         Breach::UnsafeConfiguration(format!(
-            "the constraint {id} would apply to only one instance of {dependent}, so the others would start without {primary}, again and again; remove it first"
-        ))
+            "the constraint {id} would apply to only one instance of {dependent}, so the others would start without {primary}, again and again; remove it first"), None)
     })
 }
 

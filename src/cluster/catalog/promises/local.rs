@@ -11,12 +11,12 @@ use super::breach::{Breach, DataLoss, Policy};
 use super::needs::Need;
 use super::planned_state::{LocalEffect, PlannedState};
 use super::{Consent, Verdict, conflicts, manual_actions};
-use crate::catalog::advice::StorageAction;
 use crate::catalog::{holder, is_in_sync};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::status::Timestamp;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, ReplicaVerb, StorageAction};
 
 /// What a command would do on the node that runs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,62 +49,29 @@ pub enum LocalChange {
     },
 }
 
-/// The commands of DRBD that can bypass the cluster manager, or take a copy out of use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaVerb {
-    /// `up` of a replica that does not run.
-    Up,
-    /// `down` of a replica that runs.
-    Down,
-    /// `primary`.
-    Primary,
-    /// `secondary`.
-    Secondary,
-    /// `detach`.
-    Detach,
-    /// `disconnect`.
-    Disconnect,
-    /// `invalidate`.
-    Invalidate,
-    /// `outdate`.
-    Outdate,
-}
-
-impl ReplicaVerb {
-    /// The verb that is typed as `name`. `None` for a command that needs no review.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "up" => Self::Up,
-            "down" => Self::Down,
-            "primary" => Self::Primary,
-            "secondary" => Self::Secondary,
-            "detach" => Self::Detach,
-            "disconnect" => Self::Disconnect,
-            "invalidate" => Self::Invalidate,
-            "outdate" => Self::Outdate,
-            _ => return None,
-        })
-    }
-
-    /// Refuses a verb that only the cluster manager may use on a resource that it runs, with or without grants.
-    ///
-    /// This part of [`review_local`] needs no state, because a daemon can run a resource that its cluster state lacks.
-    ///
-    /// # Errors
-    /// The error names the cluster's command for the same purpose.
-    pub fn check_not_reserved(self, node: &str, name: &str, has_grants: bool, consent: Consent) -> Result<(), Error> {
-        let (what, next) = match self {
-            Self::Up => ("brings it up", format!("why {name}")),
-            Self::Down => ("brings it down", format!("node standby {node}")),
-            Self::Primary if consent >= Consent::Forced => return Ok(()),
-            Self::Primary | Self::Secondary if has_grants => {
-                ("chooses its Primary", format!("resource move {name} NODE --promoted"))
-            }
-            _ => return Ok(()),
-        };
-        Err(Error::new(format!("{name} is managed by the cluster, which {what}")).next(next))
-    }
+/// Refuses a verb that only the cluster manager may use on a resource that it runs, with or without grants.
+///
+/// This part of [`review_local`] needs no state, because a daemon can run a resource that its cluster state lacks.
+///
+/// # Errors
+/// The error names the cluster's command for the same purpose.
+pub fn check_not_reserved(
+    verb: ReplicaVerb,
+    node: &str,
+    name: &str,
+    has_grants: bool,
+    consent: Consent,
+) -> Result<(), Error> {
+    let (what, advice) = match verb {
+        ReplicaVerb::Up => ("brings it up", Advice::command(&["why", name])),
+        ReplicaVerb::Down => ("brings it down", Advice::cluster(&["node", "standby", node])),
+        ReplicaVerb::Primary if consent >= Consent::Forced => return Ok(()),
+        ReplicaVerb::Primary | ReplicaVerb::Secondary if has_grants => {
+            ("chooses its Primary", Advice::cluster(&["resource", "move", name, "NODE", "--promoted"]))
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(format!("{name} is managed by the cluster, which {what}")).advise(advice))
 }
 
 /// Judges what a command on `node` would do to the data and the users of the volumes.
@@ -131,7 +98,7 @@ pub fn review_local(
                 let message = format!(
                     "{resource} awaits its format, so its creator would format over the writes to this device; `shimai volume attach` gives a device and keeps the data"
                 );
-                return Err(Error::new(message).next(StorageAction::Attach { volume: resource }));
+                return Err(Error::new(message).advise(StorageAction::Attach { volume: resource.into() }));
             }
             let after = before.with(resource, LocalEffect::Device);
             decide(&before, &after, introduced(&before, &after, resource), consent)
@@ -150,7 +117,7 @@ fn review_verb(
     let state = before.state;
     let has_grants = before.volume_service(name).is_some();
     if has_grants || effective::unprotected_volumes(before.stored()).values().any(|it| it == name) {
-        verb.check_not_reserved(node, name, has_grants, consent)?;
+        check_not_reserved(verb, node, name, has_grants, consent)?;
     }
     let Some(volume) = state.catalog().volumes.get(name).filter(|_| has_grants) else { return Ok(Verdict::default()) };
     let primary = holder(state, name);
@@ -182,10 +149,10 @@ fn review_verb(
     let discards_last_copy = found.iter().any(|it| matches!(it, Breach::DataLost { cause: DataLoss::Lost, .. }))
         && is_in_sync(state, name, node);
     if discards_last_copy && consent == Consent::Plain {
-        return Err(Error::new(format!(
-            "cannot invalidate {name}: {node} has the only copy that is in sync; to keep the other copy's older data instead, run \
-             `shimai primary --force {name}` on its node"
-        )));
+        let message = format!("cannot invalidate {name}: {node} has the only copy that is in sync");
+        let force =
+            Advice::force_primary(name).at("on the node of the other copy").note("to keep its older data instead");
+        return Err(Error::new(message).advise(force));
     }
     decide(before, &after, found, consent)
 }

@@ -35,7 +35,7 @@ pub(crate) use self::breach::Breach;
 use self::breach::Policy;
 pub use self::departure::check_departure;
 pub use self::effects::{Effect, effects_of_reports};
-pub use self::local::{LocalChange, ReplicaVerb, review_local};
+pub use self::local::{LocalChange, check_not_reserved, review_local};
 use self::needs::Need;
 pub use self::needs::{LostData, lost_with};
 use self::planned_state::PlannedState;
@@ -44,6 +44,7 @@ use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::{ClusterState, Entry, LeaderId};
 use crate::status::Timestamp;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 /// How long a dry run waits for a [transient](Error::is_transient) obstacle.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -176,9 +177,11 @@ fn compare(before: &PlannedState<'_>, after: &PlannedState<'_>, options: &Review
         match commands::safety::judge(before.written(), after.written()) {
             Ok(notes) => {
                 verdict.hints = notes.hints;
-                introduced.extend(notes.separations.into_iter().map(Breach::ServiceWithoutStorage));
+                introduced.extend(notes.separations.into_iter().map(Breach::DependencyLost));
             }
-            Err(unsafe_change) => introduced.insert(0, Breach::UnsafeConfiguration(unsafe_change.to_string())),
+            Err(unsafe_change) => {
+                introduced.insert(0, Breach::UnsafeConfiguration(unsafe_change.to_string(), unsafe_change.advice()))
+            }
         }
         // The plan of a refused configuration is not needed.
         if introduced.iter().all(|breach| breach.policy(after).is_met_by(options.consent)) {
@@ -235,8 +238,8 @@ pub(crate) struct BrokenPromise {
     /// The volume, or else the cluster.
     pub(crate) subject: String,
     pub(crate) fact: String,
-    /// The command that repairs it, without the program's name.
-    pub(crate) next: String,
+    /// What repairs it.
+    pub(crate) advice: Advice,
 }
 
 /// The breaches of a state.
@@ -245,10 +248,10 @@ pub(crate) fn breaches(state: &ClusterState, now: Timestamp) -> Vec<BrokenPromis
     let volumes = state.catalog().volumes.keys().map(String::as_str).collect();
     let mut found = judge(&planned, &Need::all(&planned, &volumes), &volumes, true);
     if let Err(unsafe_change) = commands::safety::judge_as_new(planned.written()) {
-        found.push(Breach::UnsafeConfiguration(unsafe_change.to_string()));
+        found.push(Breach::UnsafeConfiguration(unsafe_change.to_string(), unsafe_change.advice()));
     }
     found.retain(|breach| breach.policy(&planned) != Policy::Allow && !breach.is_passing(state));
     let mut broken: Vec<BrokenPromise> = found.iter().map(|breach| breach.broken_promise(&planned)).collect();
-    broken.dedup_by(|one, other| one.subject == other.subject && one.next == other.next);
+    broken.dedup_by(|one, other| one.subject == other.subject && one.advice == other.advice);
     broken
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::warning;
 
 use super::breach::Breach;
@@ -27,9 +28,13 @@ pub(super) fn breaches(before: &PlannedState<'_>, after: &PlannedState<'_>) -> V
     for location in new_moves(before.state, after.stored()) {
         moves.entry(&location.service).or_default().push(location);
     }
-    let unfinished = moves.into_iter().filter_map(|(service, locations)| match obstacle(after, service, &locations) {
-        Some(reason) => Some(Breach::CannotFinish { service: service.into(), reason }),
-        None => undone_move(after, service),
+    let unfinished = moves.into_iter().filter_map(|(service, locations)| {
+        let target = locations.iter().find(|it| it.score == Score::ALWAYS);
+        let unreached = |reason| Breach::CannotFinish { service: service.into(), reason, remedy: None };
+        target
+            .and_then(|target| other_site(after.state, after.stored(), target))
+            .or_else(|| obstacle(after, service, &locations).map(unreached))
+            .or_else(|| undone_move(after, service))
     });
     unfinished
         .chain(promotions_of_differing_copies(before, after))
@@ -130,7 +135,7 @@ pub(super) fn replacements_without_primary(before: &PlannedState<'_>, after: &Cl
         {
             let reason =
                 format!("cannot replace the disk of {name} on {node}: no other node may become Primary and fill it");
-            found.push(Breach::CannotFinish { service: name.clone(), reason });
+            found.push(Breach::CannotFinish { service: name.clone(), reason, remedy: None });
         }
     }
     found
@@ -146,10 +151,9 @@ pub(super) fn locked_operations(before: &ClusterState, after: &ClusterState) -> 
             && !matches!(operation.kind, OperationKind::Delete { .. } | OperationKind::Grow)
             && volume.hosts().any(|(node, _)| operation.nodes.contains_key(node))
         {
-            let reason = format!(
-                "{name} would stop and not start again, because services are locked; run `shimai service unlock` first"
-            );
-            found.push(Breach::CannotFinish { service: name.clone(), reason });
+            let reason = format!("{name} would stop and not start again, because services are locked");
+            let remedy = Some(Advice::cluster(&["service", "unlock"]));
+            found.push(Breach::CannotFinish { service: name.clone(), reason, remedy });
         }
     }
     found
@@ -163,9 +167,7 @@ fn new_moves<'a>(before: &ClusterState, after: &'a Configuration) -> Vec<&'a Loc
 /// Why the plan does not move a service as its constraints say. `None` if it does.
 fn obstacle(after: &PlannedState<'_>, service: &str, locations: &[&Location]) -> Option<String> {
     let target = locations.iter().find(|it| it.score == Score::ALWAYS);
-    if let Some(reason) = target.and_then(|target| other_site(after.state, after.stored(), target)) {
-        return Some(reason);
-    }
+
     let is_role = moves_role(after, service);
     let placements = placements_of(after, after.plan(), service);
     let nodes = nodes_of(placements.iter().map(|it| &it.after), is_role);
@@ -229,13 +231,15 @@ fn is_of(placement: &Placement, primitive: &str) -> bool {
     placement.service.split(':').next() == Some(primitive)
 }
 
-/// Why a move cannot take effect if it would promote a host outside the serving site.
-fn other_site(state: &ClusterState, after: &Configuration, target: &Location) -> Option<String> {
+/// The breach of a move that would promote a host outside the serving site.
+fn other_site(state: &ClusterState, after: &Configuration, target: &Location) -> Option<Breach> {
     let is_moved = |service: &str| tree::root(&after.services, service).is_some_and(|root| root.id == target.service);
     let (_, name) = effective::granted_volumes(after).into_iter().find(|(service, _)| is_moved(service))?;
     let node = &target.node;
-    (is_asynchronous(state, &name, node) && !is_in_sync(state, &name, node)).then(|| {
-        format!("cannot move {name} to {node}, which is outside the serving site; run `shimai volume move-site {name} {node}`")
+    (is_asynchronous(state, &name, node) && !is_in_sync(state, &name, node)).then(|| Breach::CannotFinish {
+        service: target.service.clone(),
+        reason: format!("cannot move {name} to {node}, which is outside the serving site"),
+        remedy: Some(StorageAction::MoveSite { volume: name, node: node.clone() }.into()),
     })
 }
 
@@ -284,6 +288,7 @@ mod tests {
             other_site(&sample.state, &after, target)
         };
         assert_eq!(objection("b"), None);
-        assert!(objection("far").unwrap().ends_with("`shimai volume move-site data far`"));
+        let Some(Breach::CannotFinish { remedy, .. }) = objection("far") else { panic!("the move is accepted") };
+        assert_eq!(remedy.unwrap().to_string(), "shimai volume move-site data far");
     }
 }

@@ -3,17 +3,19 @@
 use super::BrokenPromise;
 use super::breach::{AddressLoss, Breach, DataLoss, SnapshotLoss, Stall};
 use super::planned_state::PlannedState;
-use crate::catalog::advice::StorageAction;
 use crate::catalog::change_copies::will_leave;
 use crate::catalog::copy_health::lost_file_error;
 use crate::catalog::forwarded_attachments::reader_refusal;
 use crate::catalog::holding::Holding;
+use crate::catalog::services::removal_of_record;
 use crate::catalog::users::{is_running, may_run};
 use crate::catalog::writers::{Writer, WriterId, detach_command};
 use crate::catalog::{Attachment, address_service, mount_service, snapshots_only_on};
+use crate::commands::safety::Separation;
 use crate::configuration::tree;
 use crate::state::ClusterState;
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::warning;
 
@@ -22,15 +24,20 @@ impl Breach {
     pub(super) fn refusal(&self, before: &PlannedState<'_>, after: &PlannedState<'_>) -> Error {
         let in_use = |message: String| Error::of(ErrorKind::InUse, message);
         match self {
-            Self::UnsafeConfiguration(sentence) | Self::DifferingCopyPromoted(sentence) => Error::new(sentence),
-            Self::ResourceMissing { volume: name } => in_use(format!(
-                "the change would remove the cluster resource of the volume {name}; to delete the volume, run `shimai volume delete {name}`"
-            )),
+            Self::UnsafeConfiguration(sentence, advice) => {
+                Error::new(sentence).with_advice(advice.clone().map(Box::new))
+            }
+            Self::DifferingCopyPromoted(sentence) => Error::new(sentence),
+            Self::ResourceMissing { volume: name } => {
+                let delete = Advice::from(StorageAction::Delete { volume: name.into() }).note("to delete the volume");
+                in_use(format!("the change would remove the cluster resource of the volume {name}")).advise(delete)
+            }
             Self::NotPromotable { volume: name } => {
                 let id = after.volume_service(name).unwrap_or(name);
                 in_use(format!(
-                    "the change would stop the volume {name}, whose cluster resource must stay a promotable clone; to stop the volume, run `shimai resource disable {id}`"
+                    "the change would stop the volume {name}, whose cluster resource must stay a promotable clone"
                 ))
+                .advise(Advice::cluster(&["resource", "disable", id]).note("to stop the volume"))
             }
             Self::SeveralPrimaries { volume, clone } => Error::usage(several_primaries(volume, clone)),
             Self::ConstraintOnInstance { volume, clone, constraint } => {
@@ -41,7 +48,7 @@ impl Breach {
                 Error::usage(format!("the address {vip} belongs to {owner} already")).next("cluster status")
             }
             Self::AddressTwice { volume: owner, address: vip, .. } => {
-                Error::usage(format!("the address {vip} belongs to {owner} already")).next(show(owner))
+                Error::usage(format!("the address {vip} belongs to {owner} already")).advise(show(owner))
             }
             Self::TwoWriters { volume, writers: [one, other] } => {
                 let earlier = if has_writer(before, volume, other) { other } else { one };
@@ -74,7 +81,7 @@ impl Breach {
             }
             Self::DerivedResourceMissing { volume: name, service: id } => {
                 let message = format!("the change would leave {name} without its cluster resource {id}");
-                in_use(message).next(show(name))
+                in_use(message).advise(show(name))
             }
             Self::AddressLeavesVolume { volume: name } => {
                 let id = address_service(name);
@@ -83,15 +90,19 @@ impl Breach {
                 ))
                 .next(format!("constraint ref {id}"))
             }
+            Self::DependencyLost(Separation { fact, repair }) => {
+                in_use(format!("{fact}; if it does not need the volume, add --force"))
+                    .advise(repair.clone().note("if it needs the volume"))
+            }
             Self::ServiceWithoutStorage(sentence) => in_use(format!("{sentence}; if it does not, add --force")),
             Self::RunsTwice { service, node } => {
                 in_use(format!("{service} is already active on {node}, and would then be active twice"))
-                    .next(format!("resource disable {service} --wait"))
+                    .advise(Advice::cluster(&["resource", "disable", service, "--wait"]))
             }
             Self::StorageMissing { service, storage, node } => {
                 if before.state.status.nodes.get(node).is_some_and(|status| may_run(status, service)) {
                     in_use(format!("{service} runs on {node}, and needs {storage}"))
-                        .next(format!("resource disable {service} --wait"))
+                        .advise(Advice::cluster(&["resource", "disable", service, "--wait"]))
                 } else {
                     Error::new(format!(
                         "{service} needs {storage}, which is not running on {node}, so it would write to that node's own disk"
@@ -99,13 +110,17 @@ impl Breach {
                     .next(format!("why {storage}"))
                 }
             }
-            Self::CannotFinish { service, reason } => Error::new(reason).next(format!("why {service}")),
+            Self::CannotFinish { service, reason, remedy } => {
+                Error::new(reason).advise(remedy.clone().unwrap_or_else(|| why(service)))
+            }
             Self::MoveUndone { service, is_role, node, preferred } => {
-                let role = if *is_role { " role=Promoted" } else { "" };
+                let id = format!("cli-prefer-{service}");
+                let mut pin = vec!["constraint", "location", "add", &id, service, node, "INFINITY"];
+                pin.extend(is_role.then_some("role=Promoted"));
                 Error::new(format!(
                     "{service} would move to {node}, and then to {preferred}, which its constraints prefer; a constraint of its own keeps it on {node} until you clear it"
                 ))
-                    .next(format!("constraint location add cli-prefer-{service} {service} {node} INFINITY{role}"))
+                    .advise(Advice::cluster(&pin))
             }
         }
     }
@@ -113,6 +128,7 @@ impl Breach {
     /// The warning for a change that introduces the breach with the operator's consent.
     pub(super) fn warning(&self, before: &PlannedState<'_>, after: &PlannedState<'_>) -> String {
         let fact = match (self, leaving_node(before.state, after.state)) {
+            (Self::DependencyLost(separation), _) => return separation.to_string(),
             (Self::ServiceWithoutStorage(sentence), _) => return sentence.clone(),
             (Self::SnapshotLost { volume, snapshot, .. }, Some(node)) => {
                 let snapshot = format!("{volume}@{snapshot}");
@@ -128,52 +144,57 @@ impl Breach {
     /// The breach as a fact about a state that has it.
     pub(super) fn broken_promise(&self, planned: &PlannedState<'_>) -> BrokenPromise {
         let state = planned.state;
-        let (fact, next) = match self {
-            Self::UnsafeConfiguration(sentence) | Self::ServiceWithoutStorage(sentence) => {
-                (sentence.clone(), "config show".into())
+        let (fact, advice) = match self {
+            Self::UnsafeConfiguration(sentence, _) | Self::ServiceWithoutStorage(sentence) => {
+                (sentence.clone(), "shimai config show".into())
             }
+            Self::DependencyLost(Separation { fact, repair }) => (fact.clone(), repair.clone()),
             Self::DifferingCopyPromoted(_) => {
-                ("the Primary role moves to a copy that differs".to_owned(), "status".into())
+                ("the Primary role moves to a copy that differs".to_owned(), "shimai status".into())
             }
             Self::RunsTwice { service, node } => {
-                (format!("{service} is active on {node} too"), format!("resource refresh {service}"))
+                (format!("{service} is active on {node} too"), Advice::cluster(&["resource", "refresh", service]))
             }
-            Self::StorageMissing { service, storage, node } => {
-                (format!("{service} runs on {node} without {storage}"), format!("resource refresh {storage}"))
-            }
-            Self::CannotFinish { service, reason } => (reason.clone(), format!("why {service}")),
+            Self::StorageMissing { service, storage, node } => (
+                format!("{service} runs on {node} without {storage}"),
+                Advice::cluster(&["resource", "refresh", storage]),
+            ),
+            Self::CannotFinish { service, reason, .. } => (reason.clone(), why(service)),
             Self::MoveUndone { service, node, preferred, .. } => (
                 format!("{service} would move to {node}, and then to {preferred}, which its constraints prefer"),
-                format!("why {service}"),
+                why(service),
             ),
-            Self::ResourceMissing { volume: name } => {
-                (format!("{name} has no cluster resource"), format!("resource create {name} volume promotable"))
-            }
+            Self::ResourceMissing { volume: name } => (
+                format!("{name} has no cluster resource"),
+                Advice::cluster(&["resource", "create", name, "volume", "promotable"]),
+            ),
             Self::NotPromotable { volume: name } => (
                 format!("the cluster resource of {name} is not a promotable clone"),
-                format!("resource promotable {}", planned.volume_service(name).unwrap_or(name)),
+                Advice::cluster(&["resource", "promotable", planned.volume_service(name).unwrap_or(name)]),
             ),
             Self::SeveralPrimaries { volume, clone } => {
-                (several_primaries(volume, clone), format!("resource meta {clone} promoted-max=1"))
+                (several_primaries(volume, clone), Advice::cluster(&["resource", "meta", clone, "promoted-max=1"]))
             }
-            Self::ConstraintOnInstance { volume, clone, constraint } => {
-                (constraint_on_instance(volume, clone, constraint), format!("constraint remove {constraint}"))
-            }
+            Self::ConstraintOnInstance { volume, clone, constraint } => (
+                constraint_on_instance(volume, clone, constraint),
+                Advice::cluster(&["constraint", "remove", constraint]),
+            ),
             Self::CopiesYield { volume, remedy } => (copies_yield(volume), remedy.clone()),
             Self::AddressOfMember { address, member } => {
-                (format!("the virtual IP {address} is the address of the member {member}"), "config show".into())
+                (format!("the virtual IP {address} is the address of the member {member}"), "shimai config show".into())
             }
-            Self::AddressTwice { volume: name, address, service } => {
-                (format!("{service} has the address {address} of {name} too"), format!("resource disable {service}"))
-            }
+            Self::AddressTwice { volume: name, address, service } => (
+                format!("{service} has the address {address} of {name} too"),
+                Advice::cluster(&["resource", "disable", service]),
+            ),
             Self::TwoWriters { volume: name, writers: [one, other] } => {
                 let is_own = *other == WriterId::Service(mount_service(name));
-                let next = writer_refusal(state, name, if is_own { one } else { other }).advice;
-                (format!("{name} has two writers: {one} and {other}"), next.unwrap_or_else(|| show(name)))
+                let advice = writer_refusal(state, name, if is_own { one } else { other }).advice;
+                (format!("{name} has two writers: {one} and {other}"), advice.map_or_else(|| show(name), |it| *it))
             }
             Self::MountPointsOverlap { mounts: [(name, directory), (owner, other)] } => (
                 format!("the mount point {directory} of {name} overlaps {other} of {owner}"),
-                format!("resource update {} directory=DIRECTORY", mount_service(name)),
+                Advice::cluster(&["resource", "update", &mount_service(name), "directory=DIRECTORY"]),
             ),
             Self::AddressLost { owner, volume: name, client, .. } => {
                 (format!("{client} reaches {name} by the virtual IP of {owner}, which is not in service"), show(owner))
@@ -199,19 +220,17 @@ impl Breach {
                     | DataLoss::ShutdownClosesFiles(node),
             } => {
                 let error = lost_file_error(state, name, node);
-                (error.message, error.advice.unwrap_or_else(|| show(name)))
+                (error.message, error.advice.map_or_else(|| show(name), |it| *it))
             }
-            Self::DataLost { volume: name, .. } => (
-                format!("no node that stays in the cluster has every acknowledged write of {name}"),
-                format!("why {name}"),
-            ),
+            Self::DataLost { volume: name, .. } => {
+                (format!("no node that stays in the cluster has every acknowledged write of {name}"), why(name))
+            }
             Self::SnapshotLost { volume: name, snapshot, .. } => (
                 format!("no node that stays in the cluster has the snapshot {name}@{snapshot}"),
-                format!("snapshot list {name}"),
+                Advice::command(&["snapshot", "list", name]),
             ),
             Self::DerivedResourceMissing { volume: name, service: id } => {
-                let option = if *id == mount_service(name) { "--no-mount" } else { "--no-vip" };
-                (format!("the cluster resource {id} was deleted"), format!("volume set {name} {option}"))
+                (format!("the cluster resource {id} was deleted"), removal_of_record(name, id).into())
             }
             Self::AddressLeavesVolume { volume: name } => {
                 let id = address_service(name);
@@ -219,11 +238,11 @@ impl Breach {
                 let root = root.map_or(name, |root| &root.id);
                 (
                     format!("no constraint keeps {id} on the Primary of {name}"),
-                    format!("constraint colocation add {id} with Promoted {root}"),
+                    Advice::cluster(&["constraint", "colocation", "add", &id, "with", "Promoted", root]),
                 )
             }
         };
-        BrokenPromise { subject: self.volume().unwrap_or(&state.name).to_owned(), fact, next }
+        BrokenPromise { subject: self.volume().unwrap_or(&state.name).to_owned(), fact, advice }
     }
 }
 
@@ -243,8 +262,12 @@ fn copies_yield(name: &str) -> String {
     )
 }
 
-fn show(name: &str) -> String {
-    format!("volume show {name}")
+fn show(name: &str) -> Advice {
+    Advice::command(&["volume", "show", name])
+}
+
+fn why(name: &str) -> Advice {
+    Advice::command(&["why", name])
 }
 
 fn attachment(state: &ClusterState, name: &str, id: u64) -> Attachment {
@@ -277,7 +300,7 @@ fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Error 
     let writer = match writer {
         WriterId::Service(id) if state.configuration().is_some_and(|it| tree::find(&it.services, id).is_none()) => {
             // The mount gets its cluster resource with its file system, so there is none to disable yet.
-            return Writer::Service(id).refusal(name).next(StorageAction::RemoveMount { volume: name });
+            return Writer::Service(id).refusal(name).advise(StorageAction::RemoveMount { volume: name.into() });
         }
         WriterId::Service(id) => Writer::Service(id),
         WriterId::Export(client) => Writer::Export(client),
@@ -295,8 +318,8 @@ fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Error 
 }
 
 fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) -> Error {
-    let unexport = StorageAction::Unexport { volume: name, client }.to_string();
-    let (message, next) = match cause {
+    let unexport = StorageAction::Unexport { volume: name.into(), client: client.into() }.into();
+    let (message, advice) = match cause {
         AddressLoss::Stopped | AddressLoss::OwnerUnserved => (
             format!(
                 "this would stop the virtual IP of {owner}, by which {client} reaches {name}; stop that client and remove its export first"
@@ -314,7 +337,7 @@ fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) ->
             show(name),
         ),
     };
-    Error::of(ErrorKind::InUse, message).next(next)
+    Error::of(ErrorKind::InUse, message).advise(advice)
 }
 
 fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cause: &Stall) -> Error {
@@ -327,7 +350,8 @@ fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cau
         Stall::NodeLeaves if is_reader => return reader_refusal(name, attachment),
         Stall::MovedTo(_) if attachment.forwarding.is_some() => {
             let message = format!("the Primary of {name} follows its attachment on {node}; move the volume itself");
-            return Error::of(ErrorKind::InUse, message).next(StorageAction::Move { volume: name, node: "NODE" });
+            return Error::of(ErrorKind::InUse, message)
+                .advise(StorageAction::Move { volume: name.into(), node: "NODE".into() });
         }
         Stall::NodeLeaves | Stall::Demoted | Stall::MovedTo(_) => return Writer::Attachment(attachment).refusal(name),
         Stall::NoSource(_) => {
@@ -343,13 +367,13 @@ fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cau
             )
         }
     };
-    Error::of(ErrorKind::InUse, message).next(detach_command(name, attachment))
+    Error::of(ErrorKind::InUse, message).advise(detach_command(name, attachment))
 }
 
 fn data_refusal(before: &ClusterState, after: &ClusterState, name: &str) -> Error {
     let Some((node, volume)) = leaving_node(before, after).zip(before.catalog().volumes.get(name)) else {
         let message = format!("after this change, no node would have every acknowledged write of {name}");
-        return Error::new(message).next(show(name));
+        return Error::new(message).advise(show(name));
     };
     if Holding::of_volume(before, name, volume).without(|it| it == node).current_nodes().is_empty() {
         let message =
@@ -359,7 +383,7 @@ fn data_refusal(before: &ClusterState, after: &ClusterState, name: &str) -> Erro
     let message = format!(
         "{node} has the last copy of {name}, because the other nodes with its data have left, were replaced or are gone; give the volume another copy, or add --force"
     );
-    Error::new(message).next(show(name))
+    Error::new(message).advise(show(name))
 }
 
 fn snapshot_refusal(
@@ -371,7 +395,7 @@ fn snapshot_refusal(
     if let Some(node) = leaving_node(before, after).filter(|_| cause != SnapshotLoss::CopyRemoved) {
         let snapshots = snapshots_only_on(before, node).join(", ");
         let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
-        return Error::new(message).next(StorageAction::Evacuate { node });
+        return Error::new(message).advise(StorageAction::Evacuate { node: node.into() });
     }
     let record = before.catalog().volumes.get(name).and_then(|volume| volume.snapshots.get(snapshot));
     let nodes = record.into_iter().flat_map(|it| it.parts.keys()).map(String::as_str);
@@ -380,5 +404,5 @@ fn snapshot_refusal(
     let message = format!(
         "the snapshot {name}@{snapshot} is only on {node}, and would be lost with that copy; clone or delete it first"
     );
-    Error::new(message).next(StorageAction::DeleteSnapshot { volume: name, snapshot })
+    Error::new(message).advise(StorageAction::DeleteSnapshot { volume: name.into(), snapshot: snapshot.into() })
 }

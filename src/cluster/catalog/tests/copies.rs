@@ -16,7 +16,8 @@ pub(super) fn instead_of(old: &str, node: &str) -> NewCopy {
 #[track_caller]
 pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) {
     let error = result.unwrap_err();
-    assert!(error.message.contains(expected), "{error}");
+    let printed = format!("{error}\n{}", error.next_line().unwrap_or_default());
+    assert!(printed.contains(expected), "{printed}");
 }
 
 impl Cluster {

@@ -183,7 +183,7 @@ fn refusal_during_a_migration_names_the_node_to_detach() {
     cluster.forward("c", Purpose::Writer).unwrap();
     cluster.forward("d", Purpose::Incoming).unwrap();
     for node in ["c", "d"] {
-        let next = crate::catalog::check_departure(&cluster.state, node, false).unwrap_err().advice.unwrap();
+        let next = crate::catalog::check_departure(&cluster.state, node, false).unwrap_err().next_line().unwrap();
         assert!(next.ends_with(&format!("volume detach data --from {node}")), "{next}");
     }
 }

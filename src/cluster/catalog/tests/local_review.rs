@@ -2,7 +2,8 @@
 
 use super::copies::assert_refused;
 use super::*;
-use crate::catalog::promises::{Consent, LocalChange, ReplicaVerb, Verdict, review_local};
+use crate::catalog::promises::{Consent, LocalChange, Verdict, review_local};
+use shimai_model::advice::ReplicaVerb;
 
 fn verb(name: &str) -> LocalChange {
     LocalChange::Verb { resource: "data".into(), verb: ReplicaVerb::named(name).unwrap() }

@@ -49,7 +49,8 @@ fn only_a_storing_node_gets_a_copy_whether_it_is_online_or_not() {
             cluster.lose("a");
         }
         cluster.declare("a", state).unwrap();
-        let mut create = |request| cluster.plan(&request, Origin::Blank { size: MIB }).map_err(|it| it.advice.unwrap());
+        let mut create =
+            |request| cluster.plan(&request, Origin::Blank { size: MIB }).map_err(|it| it.next_line().unwrap());
         assert_eq!(create(NewVolume { copies: Some(3), ..request("data") }), Err("node state a storing".into()));
         assert!(create(NewVolume { nodes: vec!["a".into(), "b".into()], ..request("data") }).is_err());
         create(NewVolume { preferred_node: Some("a".into()), ..request("data") }).unwrap();
@@ -266,7 +267,7 @@ fn evacuation_of_the_only_copy_is_blocked_while_its_node_is_in_standby() {
         let mut cluster = Cluster::with_copies(copies);
         cluster.move_away("a");
         cluster.configure("node standby a");
-        let next = cluster.progress("a").err().and_then(|error| error.advice);
+        let next = cluster.progress("a").err().and_then(|error| error.next_line());
         assert_eq!(next.as_deref(), (copies == 1).then_some("node unstandby a"));
         cluster.configure("node unstandby a");
         cluster.progress("a").unwrap();
@@ -312,7 +313,7 @@ fn evacuation_continues_with_a_colocated_volume_that_keeps_the_primary() {
         cluster.count("d");
         assert!(cluster.progress("a").is_ok(), "a new evacuation is accepted");
         cluster.declare("a", Leaving).unwrap();
-        let progress = cluster.progress("a").map_err(|it| (it.is_transient, it.advice));
+        let progress = cluster.progress("a").map_err(|it| (it.is_transient, it.next_line()));
         assert_eq!(progress.err(), waits.then(|| (true, Some("volume show log".to_owned()))), "{constraint}");
     }
 }

@@ -75,8 +75,8 @@ fn refused_replacement_names_every_host_and_what_frees_a_diskless_one() {
     for reason in ["a has a copy", "b has a copy", "d is a diskless host"] {
         assert!(error.message.contains(reason), "{error}");
     }
-    assert_eq!(error.advice.as_deref(), Some("volume remove-copy data d"));
+    assert_eq!(error.next_line().as_deref(), Some("volume remove-copy data d"));
     cluster.edit(|edit, offers| plan_attach(edit, "data", ("d", None), offers)).unwrap();
-    assert_eq!(refusal(&mut cluster).advice.as_deref(), Some("volume detach data --from d"));
+    assert_eq!(refusal(&mut cluster).next_line().as_deref(), Some("volume detach data --from d"));
     assert_refused(cluster.plan_add(&on("d")), "d has data attached without a copy");
 }

@@ -122,7 +122,8 @@ fn breach_is_refused_and_when_forced_stays_in_the_health_until_its_remedy() {
 
         // A breach that exists blocks no other change.
         cluster.run_command("node attribute b zone=west").unwrap();
-        let remedy = findings[0].command.strip_prefix("shimai ").unwrap().trim_end_matches(" --wait");
+        let line = findings[0].advice.to_next().unwrap();
+        let remedy = line.trim_end_matches(" --wait");
         cluster.run_command(remedy).unwrap();
         assert_eq!(cluster.broken_promises(), [""; 0], "{line}");
     }
@@ -176,7 +177,7 @@ fn move_is_refused_if_a_constraint_would_undo_it() {
         let mut cluster = Cluster::with_service();
         cluster.configure(constraint);
         assert_refused(cluster.review_command("resource move db b"), "would move to b, and then to a");
-        let next = cluster.review_command("resource move db b").unwrap_err().advice.unwrap();
+        let next = cluster.review_command("resource move db b").unwrap_err().next_line().unwrap();
         assert_eq!(next, "constraint location add cli-prefer-db db b INFINITY");
         cluster.review_command("resource move db b --force").unwrap();
         cluster.review_command("resource move db a").unwrap();
@@ -482,5 +483,5 @@ fn mount_is_a_writer_while_the_contents_of_its_volume_are_checked() {
     let mut cluster = Cluster::with_copies(2);
     cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false)).unwrap();
     let error = cluster.review_command("resource create raw disk volume=data/0").unwrap_err();
-    assert_eq!(error.advice.as_deref(), Some("volume set data --no-mount"), "{error}");
+    assert_eq!(error.next_line().as_deref(), Some("volume set data --no-mount"), "{error}");
 }

@@ -125,8 +125,8 @@ fn disks_of_a_rollback_that_the_log_has_missed_are_set_aside() {
         assert!(cluster.state.catalog().disks().all(|(_, it)| ![old.id, new.id].contains(&it.id)));
         assert!(cluster.volume("data").failure.as_ref().unwrap().reason.contains(&format!("--disk {}", new.id)));
         let import = Some(format!("volume import NAME --disk {}    (on b)", new.id));
-        assert_eq!(newer_disk_command(&cluster.state, "data", "b"), import);
-        assert_eq!(empty_copies_command(&cluster.state, "data"), import);
+        assert_eq!(newer_disk_command(&cluster.state, "data", "b").unwrap().to_next(), import);
+        assert_eq!(empty_copies_command(&cluster.state, "data").unwrap().to_next(), import);
 
         cluster.admit("a");
         assert_eq!(newer_disk_command(&cluster.state, "data", "a"), None);

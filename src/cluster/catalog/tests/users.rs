@@ -47,7 +47,7 @@ fn failed_stop_undoes_a_delete_or_rollback_and_refuses_the_next() {
         cluster.state.status.nodes.get_mut("a").unwrap().failures.push(failure);
         assert_undone(&mut cluster, "the stop of data failed on a");
         let error = cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap_err();
-        assert_eq!(error.advice.as_deref(), Some("resource cleanup data"));
+        assert_eq!(error.next_line().as_deref(), Some("resource cleanup data"));
     }
 }
 

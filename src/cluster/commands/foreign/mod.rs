@@ -180,12 +180,6 @@ pub fn split_statement(text: &str) -> Result<Vec<String>, char> {
     shell::plain_words(text)
 }
 
-/// Quotes a word for a shell, if it needs that.
-#[must_use]
-pub fn quote_word(word: &str) -> String {
-    crate::configuration::option_value::quoted(word)
-}
-
 fn steps(text: &str) -> ImportSteps {
     let is_command = |line: &str| {
         let line = paste::after_prompt(line).unwrap_or(line);

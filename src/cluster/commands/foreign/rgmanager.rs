@@ -8,9 +8,9 @@ use super::step::{
     ImportStep, ImportSteps, MemberDefinition, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, at,
     command, identifier, joined, membership, pair,
 };
-use crate::configuration::option_value::quoted;
 use crate::configuration::values::boolean;
 use crate::xml::Element;
+use shimai_model::shell::quote;
 
 const MOUNT: ParameterRenames =
     &[("device", "device"), ("mountpoint", "directory"), ("fstype", "fstype"), ("options", "options")];
@@ -353,7 +353,7 @@ impl ServiceTree<'_> {
                         let verbs = [("start", "start"), ("stop", "stop"), ("monitor", "status || exit 7")];
                         definition
                             .parameters
-                            .extend(verbs.map(|(name, verb)| pair(name, &format!("{} {verb}", quoted(file)))));
+                            .extend(verbs.map(|(name, verb)| pair(name, &format!("{} {verb}", quote(file)))));
                         ("exec".into(), &[])
                     }
                 }

@@ -294,7 +294,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::configuration::option_value::quoted;
+    use shimai_model::shell::quote;
 
     fn arguments(line: &str) -> Result<Words, UnknownValue> {
         let variables = Variables::from([("A".into(), "x y".into())]);
@@ -317,7 +317,7 @@ mod tests {
 
         #[test]
         fn quoted_words_come_back_unchanged(words in prop::collection::vec("[ -~\u{e4}]{0,10}", 1..5)) {
-            let line = words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
+            let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
             prop_assert_eq!(arguments(&line), Ok(words.clone()));
             prop_assert_eq!(plain_words(&line), Ok(words));
         }

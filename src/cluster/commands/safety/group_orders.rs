@@ -46,19 +46,19 @@ pub(super) fn refuse_contradiction(before: &Configuration, after: &Configuration
 }
 
 /// The arguments of `resource group add` that start `then` after `first`. They apply to `before`, which may lack the group.
-fn reordered_members(before: &Configuration, after: &Configuration, [group, first, then]: [&str; 3]) -> String {
+fn reordered_members(before: &Configuration, after: &Configuration, [group, first, then]: [&str; 3]) -> Vec<String> {
     let members_in = |configuration: &Configuration| -> Vec<String> {
         let members = tree::find(&configuration.services, group).map(tree::children).unwrap_or_default();
         members.iter().map(|member| member.id.clone()).collect()
     };
     if members_in(before).iter().any(|member| member == first) {
-        return format!("{then} --after {first}");
+        return vec![then.into(), "--after".into(), first.into()];
     }
     let mut members = members_in(after);
     members.retain(|member| member != then);
     let position = members.iter().position(|member| member == first).map_or(members.len(), |at| at + 1);
     members.insert(position, then.to_owned());
-    members.join(" ")
+    members
 }
 
 /// Each group with two members that a mandatory constraint starts in the other order, in the order of that constraint.
@@ -104,8 +104,12 @@ mod tests {
             let commands = format!("resource create a Dummy\nresource create b Dummy\n{services}");
             let before = effective::written(&state(&commands));
             let found = reviewed(&before, load(&before, text).unwrap());
-            let advice = if services == ORDER { "g a b`" } else { "g b --after a`" };
-            assert_eq!(found.contains(&format!("`shimai resource group add {advice}")), is_refused, "{text}: {found}");
+            let advice = if services == ORDER { "g a b " } else { "g b --after a " };
+            assert_eq!(
+                found.contains(&format!("next: shimai resource group add {advice}")),
+                is_refused,
+                "{text}: {found}"
+            );
             assert_eq!(found.starts_with("refused"), is_refused, "{text}: {found}");
         }
     }

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::UnsafeChange;
 use super::group_orders::GroupOrders;
+use super::{Separation, UnsafeChange};
 use crate::commands::ADDRESS_AGENTS;
 use crate::configuration::dependencies::{Dependencies, ResourceIndex, mandatory_colocations};
 use crate::configuration::{Configuration, Service, ServiceKind, domain, tree};
 use crate::scheduler::volume_users::{self, VolumeUse};
+use shimai_model::advice::Advice;
 use shimai_model::mutants::Mutant;
 
 /// Refuses to remove a volume's `mount` or `disk` from under a service that stays, or the resource through which the service depends
@@ -86,38 +87,47 @@ fn has_same_dependencies(one: &Configuration, other: &Configuration) -> bool {
 }
 
 /// Describes each of the [`lost_links`], with the command that restores it.
-pub(super) fn warn_of_lost_dependencies(
+pub(super) fn separations(
     before: &Configuration,
     (after, uses): (&Configuration, &BTreeSet<VolumeUse>),
-) -> Vec<String> {
+) -> Vec<Separation> {
     let lost = lost_links(before, after, uses);
     let groups = GroupOrders::of(after);
-    let warn = |Link { user, storage, kind }: &Link| match (groups.starting_before(user, storage), kind) {
+    let describe = |Link { user, storage, kind }: &Link| match (groups.starting_before(user, storage), kind) {
         (Some(group), _) => {
             let (users, last) = misplaced_members(group, &lost, &groups);
-            let group = &group.id;
-            format!(
-                "{user} starts before {storage} in the group {group}, so it may write to the node's own disk; if it needs the volume, run `shimai resource group add {group} {users} --after {last}`"
-            )
+            let group = group.id.as_str();
+            Separation {
+                fact: format!(
+                    "{user} starts before {storage} in the group {group}, so it may write to the node's own disk"
+                ),
+                repair: Advice::cluster(
+                    &[vec!["resource", "group", "add", group], users, vec!["--after", last]].concat(),
+                ),
+            }
         }
-        (None, LinkKind::Colocation) => format!(
-            "{user} no longer follows {storage}, so it may run on a node without that volume and write to the node's own disk; if it needs the volume, run `shimai constraint colocation add {user} with {storage}`"
-        ),
-        (None, LinkKind::Order) => format!(
-            "{user} no longer starts after {storage}, so it may write to the node's own disk; if it needs the volume, run `shimai constraint order {storage} then {user}`"
-        ),
+        (None, LinkKind::Colocation) => Separation {
+            fact: format!(
+                "{user} no longer follows {storage}, so it may run on a node without that volume and write to the node's own disk"
+            ),
+            repair: Advice::cluster(&["constraint", "colocation", "add", user, "with", storage]),
+        },
+        (None, LinkKind::Order) => Separation {
+            fact: format!("{user} no longer starts after {storage}, so it may write to the node's own disk"),
+            repair: Advice::cluster(&["constraint", "order", storage, "then", user]),
+        },
     };
-    let mut warnings: Vec<String> = lost.iter().map(warn).collect();
-    warnings.dedup();
-    warnings
+    let mut found: Vec<Separation> = lost.iter().map(describe).collect();
+    found.dedup();
+    found
 }
 
 /// The members of a group that start before storage which they have lost, and the last such storage. One command moves them
 /// all, because a command for each would change their order among themselves.
-fn misplaced_members<'a>(group: &'a Service, lost: &[Link], groups: &GroupOrders<'_>) -> (String, &'a str) {
+fn misplaced_members<'a>(group: &'a Service, lost: &[Link], groups: &GroupOrders<'_>) -> (Vec<&'a str>, &'a str) {
     let reversed = Vec::from_iter(lost.iter().filter(|it| groups.starting_before(&it.user, &it.storage).is_some()));
     let members = || tree::children(group).iter().map(|it| it.id.as_str());
-    let users = Vec::from_iter(members().filter(|id| reversed.iter().any(|it| it.user == *id))).join(" ");
+    let users = Vec::from_iter(members().filter(|id| reversed.iter().any(|it| it.user == *id)));
     (users, members().rfind(|id| reversed.iter().any(|it| it.storage == *id)).unwrap_or_default())
 }
 

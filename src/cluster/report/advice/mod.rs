@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::remedy::start_daemon;
 use crate::commands;
 use crate::commands::{AdminOperation, ParsedCommand, service_control};
 use crate::configuration::score::Score;
@@ -15,6 +16,7 @@ use crate::scheduler::{effective, schedule, volume_definitions};
 use crate::state::history::{self, Report};
 use crate::status::plan::{Placement, Plan, Reason};
 use crate::status::{Status, Timestamp};
+use shimai_model::advice::{Advice, Step};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
 const CANDIDATES_MAX: usize = 48;
@@ -59,9 +61,8 @@ struct Simulation {
 
 impl Simulation {
     /// Applies a command as the admin API does. Returns `None`, and changes nothing, if the command is refused.
-    fn apply(&mut self, command: &str) -> Option<()> {
-        let arguments: Vec<String> = command.split(' ').map(str::to_owned).collect();
-        let change = match commands::read(&self.written, &arguments).ok()? {
+    fn apply(&mut self, arguments: &[String]) -> Option<()> {
+        let change = match commands::read(&self.written, arguments).ok()? {
             ParsedCommand::Edit(change) => *change,
             ParsedCommand::Admin(AdminOperation::Operate { service, operation, .. }) => {
                 service_control::operate(&self.written, &self.status, self.now, (&service, operation, None, false))
@@ -88,27 +89,30 @@ impl Simulation {
     }
 }
 
-/// Commands to run in order, without the program's name.
-pub(crate) struct Advice(Vec<String>);
+/// The arguments of commands to run in order.
+pub(crate) struct Commands(Vec<Vec<String>>);
 
-impl Advice {
-    /// Whether one of the commands begins with these arguments.
-    pub(crate) fn has(&self, arguments: &[&str]) -> bool {
-        self.0.iter().any(|command| command.split(' ').take(arguments.len()).eq(arguments.iter().copied()))
+impl Commands {
+    /// Whether one of the commands is of this group, such as `node`.
+    pub(crate) fn has_group(&self, group: &str) -> bool {
+        self.0.iter().any(|arguments| arguments[0] == group)
     }
 
     pub(crate) fn clears_failures(&self) -> bool {
-        self.has(&["resource", "cleanup"])
+        self.0.iter().any(|arguments| arguments[..2] == ["resource", "cleanup"])
     }
 
-    pub(crate) fn commands(&self) -> String {
-        self.0.iter().map(|command| ["shimai", command].join(" ")).collect::<Vec<_>>().join(" && ")
+    /// The commands without a condition or notes.
+    pub(crate) fn bare(self) -> Advice {
+        Advice { steps: self.0.into_iter().map(Step::Cluster).collect(), ..Advice::default() }
     }
 
     /// The commands with their notes. `alternative` is offered only in place of clearing failures.
-    pub(crate) fn line(&self, alternative: Option<&str>) -> String {
-        let notes = Vec::from_iter(["after fixing the cause of the failure"].into_iter().chain(alternative)).join("; ");
-        if self.clears_failures() { format!("{}    ({notes})", self.commands()) } else { self.commands() }
+    pub(crate) fn advice(self, alternative: Option<String>) -> Advice {
+        if !self.clears_failures() {
+            return self.bare();
+        }
+        Advice { notes: Vec::from_iter(alternative), ..self.bare() }.condition("after fixing the cause of the failure")
     }
 }
 
@@ -119,7 +123,7 @@ pub(crate) fn search(
     now: Timestamp,
     service: &str,
     goal: AdviceGoal<'_>,
-) -> Option<Advice> {
+) -> Option<Commands> {
     let compiled = effective::compiled(written);
     let known: BTreeSet<&str> = tree::constraints(&compiled).map(String::as_str).collect();
     let derived = configuration.locations.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
@@ -141,18 +145,20 @@ pub(crate) fn search(
             chosen.remove(left_out);
         }
     }
-    Some(Advice(chosen))
+    Some(Commands(chosen))
 }
 
 /// Commands that may remove an obstacle, the least invasive first.
 ///
 /// None of them discards data, or removes a constraint that keeps a service with or after another one.
-fn candidates(written: &Configuration, status: &Status, roots: &BTreeSet<String>) -> Vec<String> {
+fn candidates(written: &Configuration, status: &Status, roots: &BTreeSet<String>) -> Vec<Vec<String>> {
     let related = written.services.iter().filter(|root| roots.contains(&root.id));
     let parts: Vec<_> = related.flat_map(|root| tree::all(std::slice::from_ref(root))).collect();
     let is_related = |id: &str| parts.iter().any(|part| part.id == id);
     let mut found = Vec::new();
-    let mut add_candidate = |applies: bool, arguments: &[&str]| found.extend(applies.then(|| arguments.join(" ")));
+    let mut add_candidate = |applies: bool, arguments: &[&str]| {
+        found.extend(applies.then(|| Vec::from_iter(arguments.iter().map(|&word| word.to_owned()))))
+    };
 
     let options = &written.options;
     add_candidate(options.is_locked, &["service", "unlock"]);
@@ -234,14 +240,14 @@ pub fn start_command(
     plan: &Plan,
     (resource, node): (&str, &str),
     is_in_catalog: bool,
-) -> Option<String> {
+) -> Option<Advice> {
     let service = effective::service_of(configuration, resource)?;
     let (_, state) = plan.nodes.iter().find(|(name, _)| name == node)?;
     if !status.has_quorum {
         return Some("shimai quorum explain".into());
     }
     if state.is_offline() {
-        return Some(format!("systemctl start shimaid    (on {node}; if it runs there, check the network)"));
+        return Some(start_daemon(node));
     }
     if let Some(advice) = definition_advice(status, resource, node) {
         return Some(advice);
@@ -249,14 +255,17 @@ pub fn start_command(
     if AdviceGoal::RunsOn(node).is_met(configuration, plan, &service) {
         let is_running =
             placements_of(plan, &service).any(|placement| placement.before.nodes.iter().any(|it| it == node));
-        return (!is_running)
-            .then(|| format!("shimai cluster status    (the cluster is starting {resource} on {node})"));
+        return (!is_running).then(|| {
+            Advice::from("shimai cluster status").note(format!("the cluster is starting {resource} on {node}"))
+        });
     }
     // A lost disk shows only as a failed start.
     let alternative = is_in_catalog.then(|| damaged_disk_note(status, &service, resource, node));
     Some(match search((written, configuration), status, now, &service, AdviceGoal::RunsOn(node)) {
-        Some(advice) => advice.line(alternative.as_deref()),
-        None => format!("shimai status --full    (no command was found that starts {resource} on {node})"),
+        Some(commands) => commands.advice(alternative),
+        None => {
+            Advice::from("shimai status --full").note(format!("no command was found that starts {resource} on {node}"))
+        }
     })
 }
 
@@ -275,10 +284,11 @@ fn damaged_disk_note(status: &Status, service: &str, resource: &str, node: &str)
 }
 
 /// The advice for a node whose `.res` files do not define a resource; `None` if they do.
-pub(crate) fn definition_advice(status: &Status, resource: &str, node: &str) -> Option<String> {
+pub(crate) fn definition_advice(status: &Status, resource: &str, node: &str) -> Option<Advice> {
     let is_undefined =
         volume_definitions::undefined_resources(&status.nodes.get(node)?.attributes).any(|it| it == resource);
-    is_undefined.then(|| format!("shimai lint    (on {node}, after defining {resource} in its .res files)"))
+    is_undefined
+        .then(|| Advice::from("shimai lint").on(node).condition(format!("after defining {resource} in its .res files")))
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ fn advice_for_replica(sample: &Sample, node: &str) -> Option<String> {
     let status = effective::status(&sample.state, true);
     let plan = schedule(&configuration, &status, Timestamp(0));
     start_command((&written, &configuration), &status, Timestamp(0), &plan, ("data", node), false)
+        .map(|it| it.to_string())
 }
 
 fn apply_advice(sample: &mut Sample, advice: &str) {

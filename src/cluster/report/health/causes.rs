@@ -69,11 +69,11 @@ impl Cause {
 pub fn causes(warnings: &[Finding]) -> Vec<Cause> {
     let mut found: Vec<Cause> = Vec::new();
     for (cause, consequences) in groups(warnings) {
-        let Finding { subject, fact, rule, command, relation, .. } = cause.clone();
+        let Finding { subject, fact, rule, advice, relation, .. } = cause.clone();
         // Nodes stay apart, each with its consequences.
         let equal = found.iter().position(|it| it.fact == fact && it.rule == rule && relation != Relation::NodeFault);
         let position = equal.unwrap_or_else(|| {
-            found.push(Cause { fact, rule, command, ..Cause::default() });
+            found.push(Cause { fact, rule, command: advice.to_string(), ..Cause::default() });
             found.len() - 1
         });
         if !found[position].subjects.contains(&subject) {
@@ -94,8 +94,8 @@ pub fn causes_first(findings: &[Finding]) -> Vec<Finding> {
         for consequence in consequences {
             // The cluster repeats the start of a copy by itself, so only the pool needs a remedy.
             let is_retried = cause.code == Code::PoolUnusable && !consequence.pools.is_empty();
-            let command = if is_retried { &cause.command } else { &consequence.command };
-            ordered.push(Finding { follows: Some(id.clone()), command: command.clone(), ..consequence.clone() });
+            let advice = if is_retried { &cause.advice } else { &consequence.advice };
+            ordered.push(Finding { follows: Some(id.clone()), advice: advice.clone(), ..consequence.clone() });
         }
     }
     ordered

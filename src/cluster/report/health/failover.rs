@@ -9,6 +9,7 @@ use crate::report::forecast::LossRisk;
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::planned_stop::is_cluster_stopped;
+use shimai_model::advice::Advice;
 
 /// Warnings about settings that turn failover off, and about the volumes and their services that `risks` endanger.
 ///
@@ -59,21 +60,27 @@ fn of_watchdogs(state: &ClusterState) -> impl Iterator<Item = Finding> {
 
 fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut warn = |code: Code, fact: &str, rule, command| found.push(code.finding(&state.name, fact, rule, command));
+    let mut warn =
+        |code: Code, fact: &str, rule, advice: Advice| found.push(code.finding(&state.name, fact, rule, advice));
     if is_cluster_stopped(state) {
         let rule = "no service runs until the cluster is started, or all nodes have restarted";
-        warn(Code::ClusterStopped, "the cluster is stopped", rule, "shimai cluster start --all");
+        warn(Code::ClusterStopped, "the cluster is stopped", rule, "shimai cluster start --all".into());
     }
     if configuration.options.is_maintained {
         warn(
             Code::FailoverOff,
             "the cluster is in maintenance mode",
             "no service is monitored, restarted or failed over",
-            "shimai property unset maintenance-mode    (when the maintenance is over)",
+            Advice::cluster(&["property", "unset", "maintenance-mode"]).condition("when the maintenance is over"),
         );
     }
     if configuration.options.is_locked {
-        warn(Code::FailoverOff, "the services are locked", "no service starts or fails over", "shimai service unlock");
+        warn(
+            Code::FailoverOff,
+            "the services are locked",
+            "no service starts or fails over",
+            Advice::cluster(&["service", "unlock"]),
+        );
     }
     let mut nodes: Vec<&str> = risks.iter().filter(|risk| risk.is_unfenceable).map(|risk| risk.node.as_str()).collect();
     let members: Vec<String> = state.members.keys().cloned().collect();
@@ -90,7 +97,7 @@ fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[Los
             Code::NoFenceDevice,
             &format!("fencing is enabled, but no device can fence {}", nodes.join(", ")),
             "the services of a lost node start elsewhere only after it has been fenced",
-            "shimai stonith list    (then create a device; or, to fail over without fencing: shimai property set stonith-enabled=false)",
+            "shimai stonith list    (then create a device; or, to fail over without fencing: shimai property set stonith-enabled=false)".into(),
         );
     }
     found

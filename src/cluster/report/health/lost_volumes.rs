@@ -7,6 +7,7 @@ use crate::execution::management_modes;
 use crate::report::finding::{Code, Finding};
 use crate::scheduler::lost_volumes::{is_lost, users_of_primaries};
 use crate::status::{Status, is_active};
+use shimai_model::advice::Advice;
 
 /// `configuration` is the effective one.
 pub(super) fn warnings(status: &Status, configuration: &Configuration) -> Vec<Finding> {
@@ -26,7 +27,7 @@ pub(super) fn warnings(status: &Status, configuration: &Configuration) -> Vec<Fi
                     service,
                     format!("it cannot work on {node}, because that node no longer serves {volume}"),
                     "the cluster does not move a service that is unmanaged or in maintenance",
-                    format!("shimai resource manage {service}    (or end the maintenance)"),
+                    Advice::cluster(&["resource", "manage", service]).note("or end the maintenance"),
                 )
             }));
         }

@@ -36,7 +36,7 @@ pub use self::takeover::{StandbyService, VolumeServices};
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
 pub use super::remedy::confirm_command;
-use crate::catalog::advice::{Advice, StorageAction};
+use super::remedy::start_daemon;
 use crate::catalog::{PoolUsage, holder};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
@@ -46,6 +46,7 @@ use crate::state::storage::{StorageCondition, StorageProblem};
 use crate::state::{ClusterState, differences, storage};
 use crate::status::NodeState;
 use crate::status::plan::Reason;
+use shimai_model::advice::{Advice, StorageAction};
 
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;
@@ -94,7 +95,7 @@ impl Health {
         for warning in self.warnings.iter_mut().filter(|it| it.code == Code::NoQuorum) {
             warning.rule =
                 "one of two nodes continues alone only when the other is fenced, or confirmed to be off".into();
-            warning.command = confirm_command(peer);
+            warning.advice = confirm_command(peer);
         }
         Self { causes: causes(&self.warnings), ..self }
     }
@@ -147,7 +148,7 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     for member in &cluster.members {
         let name = &member.name;
         let state = cluster.nodes.iter().find(|it| it.name == *name).map_or(NodeState::Unknown, |it| it.state);
-        let start = format!("systemctl start shimaid    (on {name}; if it runs there, check the network)");
+        let start = start_daemon(name);
         let only_online = "only an online node can take services over";
         let is_offline = state.is_offline() || state.is_unclean();
         // The leader declares a node lost before it counts as missing here.
@@ -165,7 +166,7 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
                 name,
                 "it is in maintenance",
                 rule,
-                format!("shimai node unmaintenance {name}"),
+                Advice::cluster(&["node", "unmaintenance", name]),
             )
         } else {
             continue;
@@ -181,7 +182,9 @@ fn of_standby(cluster: &Overview, others: &[Finding]) -> Vec<Finding> {
     let rule = "a node in standby runs no services, and its copies receive no writes";
     names
         .filter(|name| others.iter().any(|it| it.nodes.contains(name)))
-        .map(|name| Code::NodeStandby.finding(name, "it is in standby", rule, format!("shimai node unstandby {name}")))
+        .map(|name| {
+            Code::NodeStandby.finding(name, "it is in standby", rule, Advice::cluster(&["node", "unstandby", name]))
+        })
         .collect()
 }
 
@@ -253,7 +256,7 @@ pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<Finding> {
 }
 
 /// Returns the command that starts a resource on a node, or `None` if it runs there.
-pub type ReplicaAdvice<'a> = &'a dyn Fn(&str, &str) -> Option<String>;
+pub type ReplicaAdvice<'a> = &'a dyn Fn(&str, &str) -> Option<Advice>;
 
 /// Warnings about replicated resources. `configuration` is the effective one.
 #[must_use]
@@ -387,8 +390,8 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
             format!("the copy on {node} would be lost in a crash: {reason}"),
             "only the daemon's open file has the data; move that file back, or replace the disk, as the cluster does by itself on a Secondary",
             match state.catalog().volumes.get(resource).map(|volume| volume.copies.len()) {
-                Some(1) => Advice::of(StorageAction::AddCopy { volume: resource, node: "NODE", is_asynchronous: false }).into(),
-                Some(_) => Advice::of(StorageAction::ReplaceDisk { volume: resource, node }).into(),
+                Some(1) => StorageAction::AddCopy { volume: resource.into(), node: "NODE".into(), is_asynchronous: false }.into(),
+                Some(_) => StorageAction::ReplaceDisk { volume: resource.into(), node: node.into() }.into(),
                 None => why,
             },
         ),
@@ -422,7 +425,7 @@ fn of_grant(
         // While a copy that is in sync is online, the loss of another one does not explain this.
         let lost = record.counted.keys().filter(|_| !record.counted.keys().any(|node| is_active(&node)));
         let (fact, rule) = ("no node serves the volume", "clients cannot read or write");
-        let finding = Code::NotServed.finding(resource, fact, rule, &why).on_nodes(lost);
+        let finding = Code::NotServed.finding(resource, fact, rule, why.as_str()).on_nodes(lost);
         found.push(if is_cluster_stopped(state) { finding.following(resource) } else { finding });
     }
     // A copy whose resource was stopped stays in the in-sync set until the next write.
@@ -469,9 +472,8 @@ fn of_doubtful_disk(state: &ClusterState, resource: &str, node: &str, why: &str,
     let command = if has_other_copy {
         why_on(resource, node)
     } else {
-        format!(
-            "{why}    (start the node of the other copy; only if that copy is lost for good, run `shimai primary --force {resource}` on {node})"
-        )
+        Advice::from(why).note(format!(
+"start the node of the other copy; only if that copy is lost for good, run `shimai primary --force {resource}` on {node}"))
     };
     Code::CopyBehind.finding(resource, fact, rule, command)
 }
@@ -506,8 +508,8 @@ fn of_copies(
         let fact = format!("{node} has no up-to-date copy in use");
         let rule = "the volume survives fewer failures until that copy is in sync";
         if !state.members.contains_key(node) {
-            let command =
-                format!("shimai volume replace-copy {resource} {node} NODE    ({node} is not a member of the cluster)");
+            let replace = StorageAction::ReplaceCopy { volume: resource.into(), old: node.into(), node: "NODE".into() };
+            let command = Advice::from(replace).note(format!("{node} is not a member of the cluster"));
             return Code::CopyMissing.finding(resource, fact, rule, command);
         }
         let command = advice(resource, node).unwrap_or_else(|| why_on(resource, node));

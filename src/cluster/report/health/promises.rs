@@ -10,8 +10,7 @@ use crate::status::Timestamp;
 pub fn of_promises(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let rule = "the cluster refuses a change that would cause this, and accepts one that repairs it";
     let finding = |broken: promises::BrokenPromise| {
-        let command = format!("shimai {}", broken.next);
-        Code::BrokenPromise.finding(&broken.subject, broken.fact, rule, command).following(&broken.subject)
+        Code::BrokenPromise.finding(&broken.subject, broken.fact, rule, broken.advice).following(&broken.subject)
     };
     promises::breaches(state, now).into_iter().map(finding).collect()
 }

@@ -1,10 +1,11 @@
 //! The warnings about volumes whose restore has not finished.
 
 use super::{Code, Finding};
-use crate::catalog::advice::{Advice, StorageAction};
+
 use crate::catalog::{Restore, RestoreStage, Volume, is_online, restore_snapshot};
-use crate::configuration::option_value::quoted;
 use crate::state::ClusterState;
+use shimai_model::advice::{Advice, StorageAction};
+use shimai_model::shell;
 
 /// One warning for each volume whose restore has not finished.
 #[must_use]
@@ -17,10 +18,11 @@ fn of_volume(state: &ClusterState, name: &str, volume: &Volume) -> Option<Findin
     if let Some((intent, import)) = creation.and_then(|it| Some((it, it.import.as_ref()?))) {
         return of_import(name, volume, &intent.backup, &import.node);
     }
+    let create_from = |backup: &str| Advice::command(&["volume", "create", name, "--from-backup", backup]);
     let repetition = creation.map(|it| {
-        let command = format!("shimai volume create {name} --from-backup {}", it.backup);
+        let command = create_from(&it.backup);
         // The backup may be in a directory that only the first node has.
-        if is_online(state, &it.node) { format!("{command}    (on {})", it.node) } else { command }
+        if is_online(state, &it.node) { command.on(&it.node) } else { command }
     });
     let Some(Restore { stage, node, backup, is_new_volume, .. }) = &volume.restore else {
         // A grow of the command is an operation, which has findings of its own.
@@ -38,13 +40,15 @@ fn of_volume(state: &ClusterState, name: &str, volume: &Volume) -> Option<Findin
         RestoreStage::Incomplete => "its restore has not finished, so its data is incomplete".to_owned(),
     };
     let command = match restore_snapshot(volume) {
-        _ if *stage != RestoreStage::Incomplete => format!("shimai volume show {name}"),
-        Some(snapshot) => Advice::of(StorageAction::Rollback { volume: name, snapshot }).to_string(),
+        _ if *stage != RestoreStage::Incomplete => Advice::command(&["volume", "show", name]),
+        Some(snapshot) => StorageAction::Rollback { volume: name.into(), snapshot: snapshot.into() }.into(),
         None if *is_new_volume => match waiting_claim(name, volume, backup) {
-            Some((namespace, claim)) => format!("kubectl --namespace {namespace} describe pvc {claim}"),
-            None => repetition.unwrap_or_else(|| format!("shimai volume create {name} --from-backup {backup}")),
+            Some((namespace, claim)) => {
+                shell::join(&["kubectl", "--namespace", namespace, "describe", "pvc", claim]).into()
+            }
+            None => repetition.unwrap_or_else(|| create_from(backup)),
         },
-        None => format!("shimai restore {name} {backup}"),
+        None => Advice::command(&["restore", name, backup]),
     };
     Some(Code::Restore.finding(
         name,
@@ -56,11 +60,11 @@ fn of_volume(state: &ClusterState, name: &str, volume: &Volume) -> Option<Findin
 
 /// The warning about a `volume create --from` of the source at `path` on `node`.
 fn of_import(name: &str, volume: &Volume, path: &str, node: &str) -> Option<Finding> {
-    let path = quoted(path);
-    let repetition = format!("shimai volume create {name} --from {path}    (on {node})");
+    let repetition = Advice::command(&["volume", "create", name, "--from", path]).on(node);
+    let path = shell::quote(path);
     let (fact, command) = match volume.restore.as_ref().map(|it| it.stage) {
         Some(RestoreStage::Incomplete) => ("its import has not finished, so its data is incomplete".into(), repetition),
-        Some(_) => (format!("it is being imported from {path} on {node}"), format!("shimai volume show {name}")),
+        Some(_) => (format!("it is being imported from {path} on {node}"), Advice::command(&["volume", "show", name])),
         // A grow of the command is an operation, which has findings of its own.
         None if volume.operation.is_some() => return None,
         None => ("it has its data, but the command that imports it has not finished".into(), repetition),
@@ -89,7 +93,7 @@ mod tests {
         let intent = RestoreIntent { is_new_volume: true, node: "a".into(), backup, import, ..Default::default() };
         let volume = Volume { restore_intent: Some(intent), restore: Some(Restore::default()), ..Volume::default() };
         let finding = of_volume(&ClusterState::default(), "data", &volume).unwrap();
-        assert_eq!(finding.command, "shimai volume create data --from '/my disk'    (on c)");
+        assert_eq!(finding.advice.to_string(), "shimai volume create data --from '/my disk'    (on c)");
     }
 
     #[test]
@@ -97,7 +101,16 @@ mod tests {
         let intent = RestoreIntent { is_new_volume: true, node: "a".into(), backup: "/b".into(), ..Default::default() };
         let volume = Volume { restore_intent: Some(intent), ..Volume::default() };
         let finding = of_volume(&ClusterState::default(), "data", &volume).unwrap();
-        assert_eq!(finding.command, "shimai volume create data --from-backup /b");
+        assert_eq!(finding.advice.to_string(), "shimai volume create data --from-backup /b");
+    }
+
+    #[test]
+    fn advice_to_repeat_a_restore_quotes_the_location() {
+        let backup = "/old backups; touch ran #".into();
+        let intent = RestoreIntent { is_new_volume: true, node: "a".into(), backup, ..Default::default() };
+        let volume = Volume { restore_intent: Some(intent), ..Volume::default() };
+        let finding = of_volume(&ClusterState::default(), "data", &volume).unwrap();
+        assert_eq!(finding.advice.to_string(), "shimai volume create data --from-backup '/old backups; touch ran #'");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::{Code, Finding};
 use crate::catalog::{Snapshot, Volume};
 use crate::state::ClusterState;
+use shimai_model::advice::{Advice, StorageAction};
 
 pub(super) fn warnings(state: &ClusterState) -> impl Iterator<Item = Finding> {
     state.catalog().volumes.iter().flat_map(move |(volume, record)| {
@@ -19,12 +20,15 @@ fn of_snapshot(
 ) -> Option<Finding> {
     let nodes = snapshot.missing.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     if snapshot.is_lost() {
-        return Some(Code::Snapshot.finding(
-            volume,
-            format!("the snapshot {name} is lost: its disk is missing on {nodes}"),
-            "the snapshot can be used again if its disk returns",
-            format!("shimai snapshot delete {volume} {name}    (if the disk is gone for good)"),
-        ));
+        return Some(
+            Code::Snapshot.finding(
+                volume,
+                format!("the snapshot {name} is lost: its disk is missing on {nodes}"),
+                "the snapshot can be used again if its disk returns",
+                Advice::from(StorageAction::DeleteSnapshot { volume: volume.into(), snapshot: name.into() })
+                    .condition("if the disk is gone for good"),
+            ),
+        );
     }
     let fact = if nodes.is_empty() {
         let node = snapshot.parts.keys().next()?;

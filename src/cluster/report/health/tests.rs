@@ -79,7 +79,7 @@ fn reverted_or_replaced_disk_is_not_called_up_to_date() {
         let name = effective::diskless_attribute("data");
         sample.report(Report::Attribute { node: "b".into(), name, value: Some(bar.into()) });
         let of_disk = |sample: &Sample| health(sample).warnings.into_iter().find(|it| it.fact.contains(words)).unwrap();
-        assert!(!of_disk(&sample).command.contains("--force"));
+        assert!(!of_disk(&sample).advice.to_string().contains("--force"));
         assert!(warning_texts(&sample).iter().any(|it| it == "only a has an up-to-date copy in use"));
         let configuration = effective::configuration(&sample.state);
         let text = render(&StatusHeader::default(), &configuration, &sample.state, &sample.plan());
@@ -87,7 +87,7 @@ fn reverted_or_replaced_disk_is_not_called_up_to_date() {
 
         sample.grant(None, &["a", "b"]);
         sample.report(Report::Lost { node: "a".into(), at: None });
-        assert!(of_disk(&sample).command.contains("start the node of the other copy"));
+        assert!(of_disk(&sample).advice.to_string().contains("start the node of the other copy"));
         assert!(!warning_texts(&sample).iter().any(|it| it.starts_with("only b has")));
     }
 }
@@ -109,7 +109,7 @@ fn failed_stop_is_shown_as_blocked_with_its_cure() {
     sample.result("web", "a", "stop", 1);
     let first = &health(&sample).warnings[0];
     assert_eq!(first.fact, "it is blocked on a, and may still run there");
-    assert!(first.command.starts_with("shimai resource cleanup web "), "{first:?}");
+    assert!(first.advice.to_string().starts_with("shimai resource cleanup web "), "{first:?}");
     let configuration = effective::configuration(&sample.state);
     let line = render_sections(&StatusHeader::default(), &configuration, &sample.plan(), &["web".into()]);
     assert!(line.ends_with("FAILED a (blocked)"), "{line}");
@@ -120,7 +120,10 @@ fn copy_of_a_node_that_has_left_the_cluster_is_to_be_replaced() {
     let mut sample = Sample::with_copies("a b c", 2, "a b");
     sample.state.members.remove("c");
     let found = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
-    assert!(found.iter().any(|it| it.command.starts_with("shimai volume replace-copy data c NODE")), "{found:?}");
+    assert!(
+        found.iter().any(|it| it.advice.to_string().starts_with("shimai volume replace-copy data c NODE")),
+        "{found:?}"
+    );
 }
 
 #[test]

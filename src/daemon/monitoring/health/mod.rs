@@ -60,6 +60,7 @@ pub(crate) struct HealthCache {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberHealth {
+    #[serde(with = "shimai_cluster::report::finding::sent")]
     warnings: Vec<Finding>,
     nbd_options: nbd_options::NbdOptions,
     #[serde(skip_serializing_if = "PathReports::is_empty")]

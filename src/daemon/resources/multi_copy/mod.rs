@@ -18,6 +18,7 @@ use shimai_config::{Config, OnNoData, Resource};
 use shimai_engine::{MultiCopySpec, PeerSpec};
 use shimai_manager::Manager;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
 use shimai_replica::MultiCopyOptions;
 
@@ -60,7 +61,7 @@ pub(crate) fn check_configuration(node: &Node, config: &Config, resource: &Resou
 
 /// Refuses a multi-copy resource that no grants would protect. Returns whether it was promoted outside the cluster.
 pub(crate) fn check_management(node: &Node, name: &str) -> Result<bool, RequestError> {
-    let refuse = |message, next: String| Err(RequestError::Command(Error::new(message).next(next)));
+    let refuse = |message, advice: Advice| Err(RequestError::Command(Error::new(message).advise(advice)));
     match node.has_grants(name) {
         Some(true) => Ok(false),
         Some(false) => refuse(
@@ -68,21 +69,21 @@ pub(crate) fn check_management(node: &Node, name: &str) -> Result<bool, RequestE
                 "{name} has more than two hosts or a quorum, which kernel DRBD cannot take part in; run shimai on all \
                  hosts and remove peer-kind=kernel"
             ),
-            "config show".into(),
+            "shimai config show".into(),
         ),
         None if MemberFile::read(node).is_ok_and(|file| file.alone.iter().any(|alone| alone == name)) => Ok(true),
         None if crate::host::membership::is_member(node) => refuse(
             format!(
                 "{name} has more than two hosts or a quorum, so only the cluster can run it; add it to the cluster"
             ),
-            format!("resource create {name} volume promotable"),
+            Advice::cluster(&["resource", "create", name, "volume", "promotable"]),
         ),
         None => refuse(
             format!(
                 "{name} has more than two hosts or a quorum, so only a cluster can decide which copies are in sync; \
                  create a cluster of its hosts"
             ),
-            "cluster init NAME".into(),
+            "shimai cluster init NAME".into(),
         ),
     }
 }

@@ -11,6 +11,7 @@ use shimai_cluster::status::Timestamp;
 use shimai_control::{Request, Verb};
 use shimai_io::task::spawn_blocking;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_pool_disks::FoundDisk;
 use tokio::time::{sleep, timeout};
 
@@ -52,7 +53,7 @@ impl Run<'_> {
         request.options.force = true;
         Box::pin(force(&self.context.node, &request, &Arc::new(ReplySink::discarding()))).await.map_err(|error| {
             Error::new(format!("{name} has its old disk again, but is not promoted: {error}"))
-                .next(format!("primary --force {name}"))
+                .advise(Advice::force_primary(name))
         })?;
         let state = self.waiter.until_served().await?;
         self.note_where_served(&state, state.catalog().volume(name)?).await;

@@ -13,6 +13,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 
 use super::context::Context;
 use super::conversion::{new_copy, new_volume};
@@ -263,8 +264,8 @@ impl<'a> Run<'a> {
         match self.primary_without_growth(before, mount).await {
             Some(node) => Err(Error::new(format!(
                 "cannot grow {name}: a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give \
-                 it that capability, or run `shimai resource disable {service} --wait` and repeat `shimai volume grow`, which then names the other steps"
-            ))),
+                 it that capability, or disable the mount and repeat `shimai volume grow`, which then names the other steps"
+)).advise(Advice::cluster(&["resource", "disable", &service, "--wait"]))),
             None => Ok(()),
         }
     }

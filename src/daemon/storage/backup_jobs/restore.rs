@@ -14,6 +14,7 @@ use shimai_cluster::catalog;
 use shimai_cluster::commands::ClusterCommand;
 use shimai_manager::Progress;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::Command;
 
@@ -53,7 +54,8 @@ pub(super) async fn run(node: &Node, job: &BackupJobView, reporter: &Reporter) -
         }
         Err(why) => {
             restored.unwrap_or_else(|error| reporter.say(error.to_string()));
-            Err(Error::new(format!("the services stay disabled; run `shimai resource enable {names}`: {why}")))
+            let enable = Vec::from_iter(["resource", "enable"].into_iter().chain(services.iter().map(String::as_str)));
+            Err(Error::new(format!("the services stay disabled: {why}")).advise(Advice::cluster(&enable)))
         }
     }
 }

@@ -22,6 +22,7 @@ use shimai_io::files::{self, rename_to_unused};
 use shimai_io::lock_file::is_locked;
 use shimai_io::{clock, holes, mount_table, reflink};
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
+use shimai_model::shell;
 use shimai_pool_disks::directory::{description_path, file_name, parse_file_name};
 use shimai_snapshot_chain::{Form, Name};
 
@@ -158,8 +159,10 @@ impl DirectoryPool<'_> {
         if self.name == DEFAULT_POOL || marker.try_exists().map_err(failed("read", &marker))? {
             return Ok(());
         }
-        let arguments = format!("{}{}", self.path.display(), if self.is_thin { " --thin" } else { "" });
-        Err(PoolError::NoMarker { marker, pool: self.name.to_owned(), arguments })
+        let path = self.path.to_string_lossy();
+        let mut words = vec!["pool", "create", self.name, "--dir", &path];
+        words.extend(self.is_thin.then_some("--thin"));
+        Err(PoolError::NoMarker { marker, command: shell::command(&words) })
     }
 
     pub(super) fn usage(&self) -> Result<PoolUsage, PoolError> {

@@ -44,8 +44,8 @@ pub(crate) enum PoolError {
     OnSystemDisk { pool: String, path: PathBuf },
     #[error("{path} is already the directory of pool {other}")]
     DirectoryTaken { path: PathBuf, other: String },
-    #[error("{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`", .marker.display(), .pool, .arguments)]
-    NoMarker { marker: PathBuf, pool: String, arguments: String },
+    #[error("{} is missing; mount the pool's file system, or set up a new one with `{command}`", .marker.display())]
+    NoMarker { marker: PathBuf, command: String },
     #[error("the path {0} is not valid UTF-8")]
     NotUtf8(PathBuf),
     #[error("cannot remove {path}: a resource or another program has locked it; stop that first")]

@@ -9,6 +9,7 @@ use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::files;
 use shimai_io::task::spawn_blocking;
 use shimai_model::Error;
+use shimai_model::advice::Advice;
 use shimai_model::text::single_line;
 use shimai_replica::event::Command;
 
@@ -68,14 +69,17 @@ async fn set_file(node: &Node, name: &str, backup: Option<String>) -> Result<(),
 pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
     let (own, path) = (node.name(), path(node, name));
     let backup = match files::read_optional_text(&path) {
-        Ok(text) => single_line(&text?),
+        Ok(text) => text?,
         Err(error) => return Some(unknown(own, &error)),
     };
+    let abandon = format!("to accept the data as it is, `shimai restore --abandon {name}` on {own}");
+    let advice = Advice::command(&["restore", name, &backup]).note(abandon);
+    let backup = single_line(&backup);
     Some(Code::Restore.finding(
         name,
         format!("its restore from {backup} on {own} has not finished"),
         "a restore overwrites this resource in place, so its data may be partly old and partly new",
-        format!("shimai restore {name} {backup}    (to accept the data as it is, `shimai restore --abandon {name}` on {own})"),
+        advice,
     ))
 }
 

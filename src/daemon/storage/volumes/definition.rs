@@ -9,6 +9,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_config::options::{self, OptionSpec, Section, Settable};
 use shimai_config::{Config, MemoryFiles, check_override};
 use shimai_model::Error;
+use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::copies::{CopyHost, CopySet};
 use shimai_model::member::PLACEHOLDER_PORT;
 use shimai_model::names::{AUTOMATIC_CHECKSUM_DISK, nearest};
@@ -156,9 +157,9 @@ fn check_pair_options(volume: &Volume) -> Result<(), Error> {
 
 fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), Error> {
     if volume.options.get("net.protocol").is_some_and(|it| !it.eq_ignore_ascii_case("C")) {
-        return Err(Error::usage(format!(
-            "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
-        )));
+        let add = StorageAction::AddCopy { volume: name.into(), node: "NODE".into(), is_asynchronous: true };
+        let advice = Advice::from(add).note("for an asynchronous copy");
+        return Err(Error::usage("a volume with more than two hosts needs protocol C").advise(advice));
     }
     Ok(())
 }

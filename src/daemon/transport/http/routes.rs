@@ -177,7 +177,9 @@ async fn run_action(server: &HttpServer, client: Client, head: &Parts, action: &
     } else {
         let command = ClusterCommand::parse(arguments.iter().copied().chain([target.as_str()]));
         let caller = client.caller(Some(&user));
-        verbs::within_timeout(&request, &out, Box::pin(cluster::perform_as(node, &caller, &command, &out))).await
+        verbs::within_timeout(&request, &out, Box::pin(cluster::perform_as(node, &caller, &command, &out)))
+            .await
+            .unwrap_or_else(|error| error.response())
     };
     response.complaint().map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }

@@ -2,6 +2,7 @@
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_metadata::layout::Placement;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
@@ -110,7 +111,8 @@ impl Backing {
             }
             if view.role == Role::Secondary && view.peer == Role::Secondary {
                 let message = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
-                return Err(Refusal::configuration(C::ResizeWithoutPrimary, message).next(format!("primary {name}")));
+                return Err(Refusal::configuration(C::ResizeWithoutPrimary, message)
+                    .advise(Advice::verb(ReplicaVerb::Primary, name)));
             }
             if view.conn == ConnectionState::Connected && options.assume_clean && peer.version < ASSUME_CLEAN_VERSION {
                 let code = C::AssumeCleanNeedsPeer;

@@ -1,6 +1,7 @@
 //! The admin commands that differ under multi-copy rules. None of them asks a peer for its agreement.
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{DiskState, Role};
 
@@ -31,7 +32,7 @@ impl MultiCopyState {
         let name = &self.name;
         let message =
             format!("this node is the Primary of {name}, and its disk cannot change meanwhile; move the role first");
-        Refusal::state(StateRefusal::DeviceInUse, message).next(format!("resource move {name}"))
+        Refusal::state(StateRefusal::DeviceInUse, message).advise(Advice::cluster(&["resource", "move", name]))
     }
 
     /// True if `wait-sync` is over: on the Primary every copy is synchronized, and on a copy its own session.
@@ -144,11 +145,11 @@ impl Resource {
         let name = &self.settings.name;
         let message =
             format!("this command is only for a pair: the cluster decides which copies of {name} are current");
-        let next = match instead {
-            "invalidate" => format!("invalidate {name}    (on the node whose copy is to be discarded)"),
-            _ => format!("{instead} {name}"),
+        let advice = match ReplicaVerb::named(instead) {
+            Some(verb) => Advice::verb(verb, name).at("on the node whose copy is to be discarded"),
+            None => Advice::command(&[instead, name]),
         };
-        let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(next);
+        let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).advise(advice);
         self.out.reply_to_command(id, Err(refusal));
     }
 

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::advice::Advice;
 use shimai_model::copies::DiskMatch;
 use shimai_model::ids::NodeId;
 use shimai_model::mutants::Mutant;
@@ -260,7 +261,7 @@ impl MultiCopyState {
             _ => {
                 let message = "this disk has unrelated data, which the Primary does not overwrite; move the role first";
                 let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message);
-                Err(refusal.next(format!("resource move {}", self.name)))
+                Err(refusal.advise(Advice::cluster(&["resource", "move", &self.name])))
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_generation as generation;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_wire::packet::UuidFlags;
@@ -176,12 +177,12 @@ impl Resource {
         let right_role = self.role == if remote { Role::Primary } else { Role::Secondary };
         if !stand_alone || !right_role || !self.volumes[volume].has_disk() {
             let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
-            let next = if stand_alone {
-                format!("connect {name}")
+            let advice = if stand_alone {
+                Advice::command(&["connect", name])
             } else {
-                format!("up {name}    (on {other}; this node is already trying to connect)")
+                Advice::verb(ReplicaVerb::Up, name).on(other).note("this node is already trying to connect")
             };
-            let refusal = Refusal::from(StateRefusal::NeedConnection).next(next);
+            let refusal = Refusal::from(StateRefusal::NeedConnection).advise(advice);
             return self.out.reply_to_command(id, Err(refusal));
         }
         if !remote {
@@ -226,7 +227,10 @@ impl Resource {
             // While connected, the state rules would silently make the disk UpToDate again.
             if view.conn >= ConnectionState::Connected && view.disk > DiskState::Outdated {
                 let refusal = Refusal::from(StateRefusal::ConnectedOutdates);
-                return self.out.reply_to_command(id, Err(refusal.next(format!("disconnect {}", self.settings.name))));
+                return self.out.reply_to_command(
+                    id,
+                    Err(refusal.advise(Advice::verb(ReplicaVerb::Disconnect, &self.settings.name))),
+                );
             }
             if let Err(code) = self.change(volume, peer, View { disk: DiskState::Outdated, ..view }, Origin::Requested)
             {
@@ -254,8 +258,8 @@ impl Resource {
                 clear_bitmap && fresh && view.conn == ConnectionState::Connected && self.peers[peer].version() >= 90;
             if !skip && view.conn != ConnectionState::StandAlone {
                 let code = ConfigurationRefusal::ConnectedAlready;
-                let refusal =
-                    Refusal::configuration(code, code.text()).next(format!("disconnect {}", self.settings.name));
+                let refusal = Refusal::configuration(code, code.text())
+                    .advise(Advice::verb(ReplicaVerb::Disconnect, &self.settings.name));
                 return self.out.reply_to_command(id, Err(refusal));
             }
             let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -316,6 +320,6 @@ impl Settings {
         }
         let message = "a Primary cannot discard its data: it is in use";
         let refusal = Refusal::configuration(ConfigurationRefusal::DiscardWhilePrimary, message);
-        Err(refusal.next(format!("secondary {}", self.name)))
+        Err(refusal.advise(Advice::verb(ReplicaVerb::Secondary, &self.name)))
     }
 }

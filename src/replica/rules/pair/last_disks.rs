@@ -22,6 +22,7 @@
 use shimai_control::refusal::StateRefusal;
 use shimai_generation::{self as generation, Freshness, LastDisk, RefuseReason, Tuple};
 use shimai_metadata::flags::DeviceFlags;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::mutants::Mutant;
 use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
@@ -434,8 +435,8 @@ impl Volume {
         let code = StateRefusal::NoUpToDateDisk;
         let message =
             format!("{}: this disk is {}, and this node is Primary", code.text(), self.backing.metadata_disk_state());
-        let next = format!("secondary {}    (unless the peer comes back)", settings.name);
-        Refusal::state(code, message).next(next)
+        let advice = Advice::verb(ReplicaVerb::Secondary, &settings.name).note("unless the peer comes back");
+        Refusal::state(code, message).advise(advice)
     }
 }
 

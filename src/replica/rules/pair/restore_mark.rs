@@ -9,6 +9,7 @@
 //! Not here: refusing clients (`engine`), and the volumes of the catalog, whose restores the cluster log records.
 
 use shimai_control::refusal::StateRefusal;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_wire::extension::Extension;
@@ -64,7 +65,8 @@ impl Resource {
         let name = &peer.settings.name;
         let message =
             format!("{resource} can have only one Primary until its restore has finished, and {name} is Primary");
-        Err(Refusal::state(StateRefusal::TwoPrimaries, message).next(format!("secondary {resource}    (on {name})")))
+        Err(Refusal::state(StateRefusal::TwoPrimaries, message)
+            .advise(Advice::verb(ReplicaVerb::Secondary, resource).on(name)))
     }
 
     /// Takes the peer's mark if this disk follows the peer's data, and reports a change. Called after each event.

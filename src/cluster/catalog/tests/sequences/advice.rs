@@ -3,8 +3,9 @@
 use super::generator::{OUTSIDE_THE_MODEL, QUERIES};
 use super::operator::Refused;
 use super::*;
-use crate::catalog::advice::{AdviceGate, split_notes};
+use crate::catalog::advice::AdviceGate;
 use crate::report::health::of_promises;
+use shimai_model::advice::BEFORE_NOTES;
 
 /// How many refusals with further advice may precede the accepted command.
 const DETOURS_MAX: usize = 4;
@@ -31,18 +32,18 @@ impl Model {
 
     pub(super) fn check_advice_of_health(&mut self) -> Result<(), Violation> {
         for mut finding in of_promises(&self.cluster.state, NOW) {
-            self.gate().review_line(&mut finding.command);
+            self.gate().review(&mut finding.advice);
             self.tally.count("findings of the health");
             self.transcript.push(format!("# finding: {}", finding.fact));
-            self.check_advice(finding.command.strip_prefix("shimai ").unwrap())?;
+            self.check_advice(&finding.advice.to_next().unwrap())?;
         }
         Ok(())
     }
 
     /// The advice that the daemon prints with a refusal.
     pub(super) fn printed_advice(&self, mut error: Error) -> Option<String> {
-        self.gate().review_refusal(&mut error.message, &mut error.advice);
-        error.advice
+        self.gate().review_refusal(error.advice.as_deref_mut()?);
+        error.next_line()
     }
 
     /// Plans each command of a line on the state that the commands before it would leave.
@@ -63,7 +64,7 @@ impl Model {
         let mut line = first.to_owned();
         let mut refusals = Vec::new();
         for _ in 0..=DETOURS_MAX {
-            let (advice, _) = split_notes(&line);
+            let advice = line.split(BEFORE_NOTES).next().unwrap();
             let outcome = if has_placeholder(advice) {
                 "advice with a placeholder"
             } else if is_among(QUERIES, advice) || is_among(STORAGE_QUERIES, advice) {

@@ -16,6 +16,7 @@ use super::agents::{InstalledAgents, replace_plugin};
 use super::omission::Omission;
 use super::step::{ImportStep, Words, joined, no_equivalent, pairs, words};
 use crate::configuration::Configuration;
+use shimai_model::shell;
 
 const BATCH_STEPS: usize = 256;
 
@@ -175,7 +176,7 @@ impl<'a> Builder<'a> {
                 Ok(HandlerOutcome::Admin(AdminOperation::MoveAway { .. })) => {
                     self.add_messages([ImportStep::Note(format!(
                         "once the cluster is running: shimai {}",
-                        words.join(" ")
+                        shell::join(words)
                     ))]);
                 }
                 Ok(_) => {}

@@ -362,7 +362,7 @@ fn commands_for_a_pair_and_changes_of_the_primarys_disk_are_refused() {
     ];
     for (node, command, expected) in refusals {
         let refusal = lab.command(node, command).unwrap_err();
-        assert!(refusal.sentence.contains(expected) && refusal.next.is_some(), "{refusal:?}");
+        assert!(refusal.sentence.contains(expected) && refusal.advice.is_some(), "{refusal:?}");
     }
 }
 

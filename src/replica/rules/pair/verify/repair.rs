@@ -21,6 +21,7 @@ use std::ops::Range;
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_metadata::disk_record::DifferenceState;
+use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SectorRange};
@@ -390,7 +391,8 @@ fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
         );
         (StateRefusal::NotSupported, message, "differences")
     } else if (view.role, view.peer) == (Role::Primary, Role::Primary) {
-        (StateRefusal::TwoPrimaries, "both nodes are Primary; a repair allows only one".to_owned(), "secondary")
+        let refusal = Refusal::state(StateRefusal::TwoPrimaries, "both nodes are Primary; a repair allows only one");
+        return Some(refusal.advise(Advice::verb(ReplicaVerb::Secondary, name)));
     } else {
         return None;
     };
