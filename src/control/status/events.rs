@@ -31,48 +31,66 @@ pub struct EventOptions {
     pub diff: bool,
 }
 
+/// A key and its value.
+type Member = (&'static str, String);
+
+/// One event. It is displayed as an `events2` line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventLine {
+    /// What has happened, such as `create`.
+    event: &'static str,
+    /// The type of the object, such as `device`.
+    object: String,
+    members: Vec<Member>,
+}
+
+impl EventLine {
+    /// The line that stands for `count` lost handler events, in the wording of `drbdsetup`.
+    #[must_use]
+    pub fn skipped(count: u64) -> Self {
+        Self { event: "-", object: format!("skipped {count}"), members: Vec::new() }
+    }
+
+    /// Renders the event as a JSON object whose values are all strings.
+    #[must_use]
+    pub fn json(&self, time: &str) -> String {
+        let head = [("event", self.event), ("object", self.object.as_str())];
+        let members = self.members.iter().map(|(key, value)| (*key, value.as_str()));
+        head.into_iter().chain(members).chain([("time", time)]).collect::<serde_json::Value>().to_string()
+    }
+}
+
+impl fmt::Display for EventLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.event, self.object)?;
+        self.members.iter().try_for_each(|(key, value)| write!(f, " {key}:{value}"))
+    }
+}
+
 /// Returns an `exists` line for each object, followed by `exists -`.
 #[must_use]
-pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<String> {
+pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<EventLine> {
     let objects = objects(resources);
     let lines = objects.iter().map(|object| object.full_line("exists", None, options));
-    lines.chain(["exists -".to_owned()]).collect()
+    lines.chain([EventLine { event: "exists", object: "-".into(), members: Vec::new() }]).collect()
 }
 
 /// Returns a line for each object that was created, changed or destroyed. Destroyed objects are listed in reverse
 /// order, so the resource comes last.
 #[must_use]
-pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: EventOptions) -> Vec<String> {
+pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: EventOptions) -> Vec<EventLine> {
     let (before, after) = (objects(before), objects(after));
-    let (old, new) = (by_name(&before), by_name(&after));
-    let gone = before.iter().rev().filter(|old| !new.contains_key(&*old.identity));
-    let mut lines: Vec<String> = gone.map(|old| format!("destroy {}", old.identity)).collect();
-    lines.extend(after.iter().filter_map(|new| match old.get(&*new.identity) {
+    let (old, new) = (by_identity(&before), by_identity(&after));
+    let gone = before.iter().rev().filter(|old| !new.contains_key(&old.identity));
+    let mut lines: Vec<EventLine> = gone.map(|old| old.line("destroy", None, options, |_| false)).collect();
+    lines.extend(after.iter().filter_map(|new| match old.get(&new.identity) {
         None => Some(new.full_line("create", None, options)),
         Some(old) => new.change(old, options),
     }));
     lines
 }
 
-/// Converts an event line to JSON. The first two words become `event` and `object`, and each `key:value` becomes a
-/// string member.
-#[must_use]
-pub fn as_json(line: &str, time: &str) -> String {
-    let mut words = line.split(' ');
-    let heads = ["event", "object"].into_iter().zip(words.by_ref());
-    let mut members: Vec<(&str, String)> = heads.map(|(key, word)| (key, word.to_owned())).collect();
-    for word in words {
-        match (word.split_once(':'), members.last_mut()) {
-            (Some((key, value)), _) => members.push((key, value.to_owned())),
-            // A path may contain spaces.
-            (None, Some((_, value))) => value.extend([" ", word]),
-            (None, None) => {}
-        }
-    }
-    members.into_iter().chain([("time", time.to_owned())]).collect::<serde_json::Value>().to_string()
-}
-
-/// The start or exit of a handler. It is displayed as an `events2` line.
+/// The start or exit of a handler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandlerCall {
     /// The resource's name.
@@ -87,47 +105,51 @@ pub struct HandlerCall {
     pub status: Option<u32>,
 }
 
-impl fmt::Display for HandlerCall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let action = if self.status.is_some() { "response" } else { "call" };
-        write!(f, "{action} helper name:{}", self.resource)?;
+impl HandlerCall {
+    /// The `call` or `response` line.
+    #[must_use]
+    pub fn line(&self) -> EventLine {
+        let mut members = vec![member("name", &self.resource)];
         if let Some((node_id, name)) = &self.peer {
-            write!(f, " peer-node-id:{node_id} conn-name:{name}")?;
+            members.extend([member("peer-node-id", node_id), member("conn-name", name)]);
         }
         if let Some((number, minor)) = self.volume {
-            write!(f, " volume:{number} minor:{minor}")?;
+            members.extend([member("volume", number), member("minor", minor)]);
         }
-        write!(f, " helper:{}", self.handler)?;
-        self.status.map_or(Ok(()), |status| write!(f, " status:{status}"))
+        members.push(member("helper", self.handler));
+        members.extend(self.status.map(|status| member("status", status)));
+        EventLine { event: if self.status.is_some() { "response" } else { "call" }, object: "helper".into(), members }
     }
 }
 
 /// An `events2` object: a resource, connection, device, peer-device or path.
 struct Object {
-    /// The object's type and the keys that identify it.
-    identity: String,
+    identity: Identity,
     fields: Vec<Field>,
 }
 
-/// One or more related values that are always printed together. An empty field is not printed.
+/// An object's type, and the members that identify it.
+type Identity = (&'static str, Vec<Member>);
+
+/// Related values that are always printed together.
 struct Field {
-    text: String,
+    members: Vec<Member>,
     is_counter: bool,
 }
 
 impl Object {
-    /// Formats a line with all state fields, and with the counters if the options ask for them.
-    fn full_line(&self, action: &str, old: Option<&Self>, options: EventOptions) -> String {
+    /// Builds a line with all state fields, and with the counters if the options ask for them.
+    fn full_line(&self, event: &'static str, old: Option<&Self>, options: EventOptions) -> EventLine {
         let with_counters = options.statistics || options.full;
-        self.line(action, old, options, |at| with_counters || !self.fields[at].is_counter)
+        self.line(event, old, options, |at| with_counters || !self.fields[at].is_counter)
     }
 
-    /// Formats a `change` line relative to `old`. Returns `None` if no state field has changed.
-    fn change(&self, old: &Self, options: EventOptions) -> Option<String> {
+    /// Builds a `change` line relative to `old`. Returns `None` if no state field has changed.
+    fn change(&self, old: &Self, options: EventOptions) -> Option<EventLine> {
         // Both objects have the same fields at the same indexes.
         let changed = |at: usize| {
-            let field = self.fields.get(at).filter(|field| !field.is_counter && !field.text.is_empty());
-            field.is_some_and(|field| old.fields.get(at).is_none_or(|old| old.text != field.text))
+            let field = &self.fields[at];
+            !field.is_counter && !field.members.is_empty() && field.members != old.fields[at].members
         };
         if !(0..self.fields.len()).any(changed) {
             return None;
@@ -141,21 +163,19 @@ impl Object {
 
     fn line(
         &self,
-        action: &str,
+        event: &'static str,
         old: Option<&Self>,
         options: EventOptions,
         is_included: impl Fn(usize) -> bool,
-    ) -> String {
-        let mut line = format!("{action} {}", self.identity);
-        let included = self.fields.iter().enumerate().filter(|(at, field)| is_included(*at) && !field.text.is_empty());
-        for (at, field) in included {
-            line.push(' ');
+    ) -> EventLine {
+        let (object, mut members) = self.identity.clone();
+        for (at, field) in self.fields.iter().enumerate().filter(|(at, _)| is_included(*at)) {
             match options.diff && !field.is_counter {
-                true => line.push_str(&field.since(old.and_then(|old| old.fields.get(at)))),
-                false => line.push_str(&field.text),
+                true => members.extend(field.since(old.map(|old| &old.fields[at]))),
+                false => members.extend_from_slice(&field.members),
             }
         }
-        line
+        EventLine { event, object: object.into(), members }
     }
 }
 
@@ -163,32 +183,36 @@ impl Object {
 const ARROW_IF_CHANGED: [&str; 5] = ["backing_dev", "client", "open", "quorum", "peer-client"];
 
 impl Field {
-    /// Formats each value as `key:old->new`, as `drbdsetup events2 --diff` does.
-    fn since(&self, old: Option<&Self>) -> String {
-        let mut before = old.map_or("", |old| &old.text).split(' ');
-        let words = self.text.split(' ').map(|word| {
-            let was = before.next().and_then(|word| word.split_once(':')).map(|(_, was)| was);
-            match word.split_once(':') {
-                None | Some(("done", _)) => word.to_owned(),
-                Some((key, value)) if was == Some(value) && ARROW_IF_CHANGED.contains(&key) => word.to_owned(),
-                Some((key @ "promotion_score", value)) => format!("{key}:{}->{value}", was.unwrap_or("0")),
-                Some((key, value)) => format!("{key}:{}->{value}", was.unwrap_or("UNKNOWN")),
-            }
+    /// Gives each value as `old->new`, as `drbdsetup events2 --diff` does.
+    fn since(&self, old: Option<&Self>) -> Vec<Member> {
+        let members = self.members.iter().enumerate().map(|(at, (key, value))| {
+            let was = old.and_then(|old| old.members.get(at)).map(|(_, was)| was.as_str());
+            let shown = match *key {
+                "done" => value.clone(),
+                _ if was == Some(value.as_str()) && ARROW_IF_CHANGED.contains(key) => value.clone(),
+                "promotion_score" => format!("{}->{value}", was.unwrap_or("0")),
+                _ => format!("{}->{value}", was.unwrap_or("UNKNOWN")),
+            };
+            (*key, shown)
         });
-        words.collect::<Vec<_>>().join(" ")
+        members.collect()
     }
 }
 
-fn state(text: String) -> Field {
-    Field { text, is_counter: false }
+fn member(key: &'static str, value: impl fmt::Display) -> Member {
+    (key, value.to_string())
 }
 
-fn counter(text: String) -> Field {
-    Field { text, is_counter: true }
+fn state(members: impl IntoIterator<Item = Member>) -> Field {
+    Field { members: members.into_iter().collect(), is_counter: false }
 }
 
-fn by_name(objects: &[Object]) -> BTreeMap<&str, &Object> {
-    objects.iter().map(|object| (&*object.identity, object)).collect()
+fn counter(members: impl IntoIterator<Item = Member>) -> Field {
+    Field { is_counter: true, ..state(members) }
+}
+
+fn by_identity(objects: &[Object]) -> BTreeMap<&Identity, &Object> {
+    objects.iter().map(|object| (&object.identity, object)).collect()
 }
 
 /// Returns all objects in DRBD's order, with resources sorted by name.
@@ -212,90 +236,93 @@ fn objects(resources: &[ResourceStatus]) -> Vec<Object> {
 fn resource(status: &ResourceStatus) -> Object {
     let promotion = Promotion::of(status);
     Object {
-        identity: format!("resource name:{}", status.name),
+        identity: ("resource", vec![member("name", &status.name)]),
         fields: vec![
-            state(format!("role:{}", status.role)),
-            state(format!("suspended:{}", status.suspended.list())),
+            state([member("role", status.role)]),
+            state([member("suspended", status.suspended.list())]),
             // shimai has no such mode.
-            state("force-io-failures:no".into()),
-            counter(format!("write-ordering:{}", status.write_ordering)),
-            state(format!("may_promote:{} promotion_score:{}", yes_no(promotion.may_promote), promotion.score)),
+            state([member("force-io-failures", "no")]),
+            counter([member("write-ordering", &status.write_ordering)]),
+            state([member("may_promote", yes_no(promotion.may_promote)), member("promotion_score", promotion.score)]),
         ],
     }
 }
 
 fn connection(name: &str, peer: &PeerStatus) -> Object {
     Object {
-        identity: format!("connection {}", connection_name(name, peer)),
+        identity: ("connection", of_connection(name, peer, [])),
         fields: vec![
-            state(format!("connection:{}", peer.connection_name())),
-            state(format!("role:{}", peer.role)),
-            counter(format!(
-                "congested:{} ap-in-flight:{} rs-in-flight:{}",
-                yes_no(peer.congested),
-                peer.ap_in_flight,
-                peer.rs_in_flight
-            )),
+            state([member("connection", peer.connection_name())]),
+            state([member("role", peer.role)]),
+            counter([
+                member("congested", yes_no(peer.congested)),
+                member("ap-in-flight", peer.ap_in_flight),
+                member("rs-in-flight", peer.rs_in_flight),
+            ]),
         ],
     }
 }
 
-fn connection_name(name: &str, peer: &PeerStatus) -> String {
-    format!("name:{name} peer-node-id:{} conn-name:{}", peer.node_id, peer.name)
+/// The members that identify a connection, followed by `more`.
+fn of_connection(name: &str, peer: &PeerStatus, more: impl IntoIterator<Item = Member>) -> Vec<Member> {
+    let members = [member("name", name), member("peer-node-id", peer.node_id), member("conn-name", &peer.name)];
+    members.into_iter().chain(more).collect()
 }
 
 fn device(name: &str, volume: &VolumeStatus) -> Object {
+    let names = vec![member("name", name), member("volume", volume.number), member("minor", volume.minor)];
     Object {
-        identity: format!("device name:{name} volume:{} minor:{}", volume.number, volume.minor),
+        identity: ("device", names),
         fields: vec![
-            state(format!("backing_dev:{}", volume.backing_dev.as_deref().unwrap_or("none"))),
-            state(format!("disk:{} client:{}", volume.disk, yes_no(volume.client))),
-            state(format!("open:{}", yes_no(volume.open))),
+            state([member("backing_dev", volume.backing_dev.as_deref().unwrap_or("none"))]),
+            state([member("disk", volume.disk), member("client", yes_no(volume.client))]),
+            state([member("open", yes_no(volume.open))]),
             // DRBD's quorum is never enabled: a configuration that asks for it is refused.
-            state("quorum:yes".into()),
-            counter(format!(
-                "size:{} read:{} written:{} al-writes:{} bm-writes:{} upper-pending:{} lower-pending:{} al-suspended:no \
-                 blocked:{}",
-                volume.size_sectors / 2,
-                volume.read_kib,
-                volume.written_kib,
-                volume.al_writes,
-                volume.bm_writes,
-                volume.upper_pending,
-                volume.lower_pending,
-                volume.blocked()
-            )),
+            state([member("quorum", "yes")]),
+            counter([
+                member("size", volume.size_sectors / 2),
+                member("read", volume.read_kib),
+                member("written", volume.written_kib),
+                member("al-writes", volume.al_writes),
+                member("bm-writes", volume.bm_writes),
+                member("upper-pending", volume.upper_pending),
+                member("lower-pending", volume.lower_pending),
+                member("al-suspended", "no"),
+                member("blocked", volume.blocked()),
+            ]),
         ],
     }
 }
 
 fn peer_device(name: &str, peer: &PeerStatus, volume: &PeerVolumeStatus) -> Object {
-    let done = volume.sync.map_or(String::new(), |sync| format!("done:{:.2}", sync.done_percent));
-    let rate = volume.sync.map_or(String::new(), |sync| {
+    let rate = volume.sync.iter().flat_map(|sync| {
         let eta = sync.seconds_left.map_or("nan".into(), |seconds| seconds.to_string());
-        format!("dbdt1:{:.2} eta:{eta}", sync.rate_kib_per_s as f64 / 1024.0)
+        [("dbdt1", format!("{:.2}", sync.rate_kib_per_s as f64 / 1024.0)), ("eta", eta)]
     });
     Object {
-        identity: format!("peer-device {} volume:{}", connection_name(name, peer), volume.number),
+        identity: ("peer-device", of_connection(name, peer, [member("volume", volume.number)])),
         fields: vec![
-            state(format!("replication:{}", volume.replication_name())),
-            state(format!("peer-disk:{} peer-client:no", volume.peer_disk)),
-            state(format!("resync-suspended:{}", volume.resync_suspended.list())),
-            state(done),
-            counter(format!(
-                "received:{} sent:{} out-of-sync:{} pending:{} unacked:{}",
-                volume.received_kib, volume.sent_kib, volume.out_of_sync_kib, volume.pending, volume.unacked
-            )),
+            state([member("replication", volume.replication_name())]),
+            state([member("peer-disk", volume.peer_disk), member("peer-client", "no")]),
+            state([member("resync-suspended", volume.resync_suspended.list())]),
+            state(volume.sync.map(|sync| ("done", format!("{:.2}", sync.done_percent)))),
+            counter([
+                member("received", volume.received_kib),
+                member("sent", volume.sent_kib),
+                member("out-of-sync", volume.out_of_sync_kib),
+                member("pending", volume.pending),
+                member("unacked", volume.unacked),
+            ]),
             counter(rate),
         ],
     }
 }
 
 fn path(name: &str, peer: &PeerStatus, path: PathStatus) -> Object {
-    let connection = connection_name(name, peer);
+    let ends = [("local", end(path.this_host)), ("peer", end(path.remote_host))];
     Object {
-        identity: format!("path {connection} local:{} peer:{}", end(path.this_host), end(path.remote_host)),
-        fields: vec![state(format!("established:{}", yes_no(peer.is_connected())))],
+        identity: ("path", of_connection(name, peer, ends)),
+        fields: vec![state([member("established", yes_no(peer.is_connected()))])],
     }
 }
 
@@ -349,6 +376,14 @@ mod tests {
     const STATISTICS: EventOptions = EventOptions { statistics: true, ..PLAIN };
     const FULL: EventOptions = EventOptions { full: true, ..PLAIN };
     const DIFF: EventOptions = EventOptions { diff: true, ..PLAIN };
+
+    fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<String> {
+        super::initial(resources, options).iter().map(EventLine::to_string).collect()
+    }
+
+    fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: EventOptions) -> Vec<String> {
+        super::changes(before, after, options).iter().map(EventLine::to_string).collect()
+    }
 
     /// Returns the event lines that result from applying `change` to the `pair()` sample.
     fn between(options: EventOptions, change: impl Fn(&mut ResourceStatus)) -> Vec<String> {
@@ -520,8 +555,22 @@ mod tests {
             (of_disk, "response helper name:data volume:0 minor:7 helper:local-io-error status:0"),
         ];
         for (call, expected) in rows {
-            assert_eq!(call.to_string(), expected);
+            assert_eq!(call.line().to_string(), expected);
         }
+    }
+
+    #[test]
+    fn json_has_each_value_whole_even_with_spaces_and_colons() {
+        let json = |line: &EventLine| serde_json::from_str::<serde_json::Value>(&line.json("now")).unwrap();
+        let mut after = pair();
+        after.volumes[0].backing_dev = Some("/srv/a disk:1".into());
+        let expected = serde_json::json!({
+            "event": "change", "object": "device", "name": "data", "volume": "0", "minor": "0",
+            "backing_dev": "/srv/a disk:1", "time": "now",
+        });
+        assert_eq!(json(&super::changes(&[pair()], &[after], PLAIN)[0]), expected);
+        let end = serde_json::json!({"event": "exists", "object": "-", "time": "now"});
+        assert_eq!(json(&super::initial(&[], PLAIN)[0]), end);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use calendar::OffsetDateTime;
 use shimai_cluster::state::timeline::format_event;
 use shimai_control::status::ResourceStatus;
-use shimai_control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
+use shimai_control::status::events::{EventLine, EventOptions, HandlerCall, changes, initial};
 use shimai_control::{Options, Request, Response};
 use shimai_io::clock;
 use tokio::sync::broadcast::Receiver;
@@ -67,7 +67,7 @@ fn timeline_lines(node: &Node, filter: EventFilter, last_sent: &mut Option<u64>)
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
     let lines = state.timeline.after(last_sent.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
         let it = &filter(it);
-        let mut line: serde_json::Value = serde_json::from_str(&it.json()).expect("it was just encoded");
+        let mut line = serde_json::json!(it.json_keys());
         (line["event"], line["object"]) = ("happening".into(), "cluster".into());
         line["time"] = timestamp(Duration::from_secs(it.at.0)).into();
         line["sentence"] = format_event(it).into();
@@ -89,27 +89,30 @@ async fn statuses(node: &Node, only: Option<&str>) -> Vec<ResourceStatus> {
 
 /// Returns the handler lines since the last poll, in two lists. The first is for resources in `before`, and is printed
 /// before the state changes. The second is for new resources, whose `create` lines must come first.
-fn handler_lines(calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: &[ResourceStatus]) -> [Vec<String>; 2] {
+fn handler_lines(
+    calls: &mut Receiver<HandlerCall>,
+    only: Option<&str>,
+    before: &[ResourceStatus],
+) -> [Vec<EventLine>; 2] {
     let (mut known, mut others) = (Vec::new(), Vec::new());
     loop {
         match calls.try_recv() {
             Ok(call) if only.is_some_and(|only| only != call.resource) => {}
-            Ok(call) if before.iter().any(|status| status.name == call.resource) => known.push(call.to_string()),
-            Ok(call) => others.push(call.to_string()),
-            // The same wording as `drbdsetup`.
-            Err(TryRecvError::Lagged(skipped)) => known.push(format!("- skipped {skipped}")),
+            Ok(call) if before.iter().any(|status| status.name == call.resource) => known.push(call.line()),
+            Ok(call) => others.push(call.line()),
+            Err(TryRecvError::Lagged(skipped)) => known.push(EventLine::skipped(skipped)),
             Err(TryRecvError::Empty | TryRecvError::Closed) => return [known, others],
         }
     }
 }
 
-async fn send_lines(lines: Vec<String>, request: &Request, out: &ReplySink) {
+async fn send_lines(lines: Vec<EventLine>, request: &Request, out: &ReplySink) {
     let now = timestamp(clock::time_of_day());
     for line in lines {
         let line = match request.options {
-            Options { json: true, .. } => as_json(&line, &now),
+            Options { json: true, .. } => line.json(&now),
             Options { timestamps: true, .. } => format!("{now} {line}"),
-            _ => line,
+            _ => line.to_string(),
         };
         out.send(Response::Text(line)).await;
     }
@@ -146,6 +149,9 @@ mod tests {
             sender.send(call).expect("the receiver is alive");
         };
         let line = |resource: &str| format!("call helper name:{resource} helper:split-brain");
+        let handler_lines = |calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: &[ResourceStatus]| {
+            handler_lines(calls, only, before).map(|lines| Vec::from_iter(lines.iter().map(EventLine::to_string)))
+        };
         let (mut all, mut one) = (sender.subscribe(), sender.subscribe());
         ["new", "old"].into_iter().for_each(call);
         assert_eq!(handler_lines(&mut all, None, &before), [vec![line("old")], vec![line("new")]]);

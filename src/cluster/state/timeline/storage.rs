@@ -215,9 +215,15 @@ impl TimelineEvent {
             .map(|kind_info| (kind_info.kind, subject))
     }
 
-    /// The event as `timeline --json` prints it. A storage event has the key `storage` in addition.
+    /// The event as `timeline --json` prints it.
     #[must_use]
     pub fn json(&self) -> String {
+        serde_json::to_string(&self.json_keys()).expect("its keys are strings")
+    }
+
+    /// The keys of the event's JSON. A storage event has the key `storage` in addition.
+    #[must_use]
+    pub fn json_keys(&self) -> impl Serialize {
         #[derive(Serialize)]
         struct JsonEvent<'a> {
             #[serde(flatten)]
@@ -225,8 +231,7 @@ impl TimelineEvent {
             #[serde(skip_serializing_if = "Option::is_none")]
             storage: Option<StorageKind>,
         }
-        let line = JsonEvent { event: self, storage: self.storage().map(|(kind, _)| kind) };
-        serde_json::to_string(&line).expect("its keys are strings")
+        JsonEvent { event: self, storage: self.storage().map(|(kind, _)| kind) }
     }
 }
 
