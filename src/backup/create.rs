@@ -7,7 +7,6 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use shimai_client::admin::request_text;
 use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::{BackupSummary, Step};
-use shimai_control::causes::Causes;
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::identity::{DataIdentity, Freshness};
 use shimai_control::private_request::PrivateRequest;
@@ -81,9 +80,8 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     }
     let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
     let mut identity = fetch_identity(daemon, name)?;
-    let is_multi_copy = identity.is_multi_copy.unwrap_or_else(|| Causes::of_released(&status).is_multi_copy);
     ensure!(
-        is_current || !is_multi_copy || job.snapshot.is_some(),
+        is_current || identity.is_multi_copy != Some(true) || job.snapshot.is_some(),
         "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
     );
     let freshness = if job.snapshot.is_none() { identity.freshness } else { Freshness::Current };

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use shimai_control::refusal::ConfigurationRefusal;
-use shimai_control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
+use shimai_control::status::{RenderOptions, ResourceStatus, json, proc_drbd, shell, text};
 use shimai_control::{Request, Response, Verb};
 use shimai_io::terminal::columns;
 use shimai_model::error_kind::ErrorKind;
@@ -134,7 +134,7 @@ impl StatusFormat {
     pub(super) fn render(self, resources: &[ResourceStatus], socket: &Path) -> String {
         let plain = match self {
             Self::Text(options) => text(resources, RenderOptions { color: false, ..options }),
-            Self::Json => json_with(resources, &daemon_info(socket)),
+            Self::Json => json(resources, &daemon_info(socket)),
             Self::Shell => shell(resources),
             Self::ProcDrbd => proc_drbd(resources),
         };

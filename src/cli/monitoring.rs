@@ -14,7 +14,7 @@ use shimai_model::text::printable;
 use shimai_watch::check::{Check, CheckScope, NAMES, evaluate, lag_bytes};
 use shimai_watch::screen::Screen;
 use shimai_watch::view::NodeView;
-use shimai_watch::{Report, runbook, snmp};
+use shimai_watch::{runbook, snmp};
 
 use super::arguments::Common;
 use super::client::collect_responses;
@@ -123,7 +123,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         MonitoringCommand::Top { json: true, .. } => Ok(top_json(common)),
         MonitoringCommand::Top { once, .. } => top(common, *once),
         MonitoringCommand::Runbook => {
-            Ok(io::stdout().write_all(printable(&runbook::render_with(&report(common)?)).as_bytes()).map(|()| 0)?)
+            Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
         MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
         MonitoringCommand::ReplaceDaemon { dry_run } => super::replacement::replace_daemon(common, *dry_run),
@@ -162,7 +162,7 @@ fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) ->
         }
     }
     anyhow::ensure!(!json.is_empty(), "shimaid sent no report");
-    serde_json::from_str(&json).map(NodeView::upgraded).context("cannot decode shimaid's report")
+    serde_json::from_str(&json).context("cannot decode shimaid's report")
 }
 
 fn update_track_file(path: &Path, evaluate: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
@@ -183,7 +183,7 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
     let (mut out, mut screen) = (io::stdout(), Screen::default());
     loop {
         let (lines, exit) = match report(common) {
-            Ok(view) => (screen.draw_with(&view), (!view.report.warnings.is_empty()).into()),
+            Ok(view) => (screen.draw(&view), (!view.findings.is_empty()).into()),
             Err(error) => (vec![format!("No answer: {error}")], 2),
         };
         let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();
@@ -205,9 +205,9 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
 /// Runs `top --json`: prints the report once, with the exit codes of `top -1`.
 fn top_json(common: &Common) -> u8 {
     match report(common) {
-        Ok(full) => {
-            super::json::print(&full.report);
-            (!full.report.warnings.is_empty()).into()
+        Ok(view) => {
+            super::json::print(&view);
+            (!view.findings.is_empty()).into()
         }
         Err(error) => {
             super::json::print_error(shimai_api::ErrorKind::Unavailable, error, 2);
@@ -231,14 +231,13 @@ fn wrap_line(mut line: &str, columns: usize) -> Vec<String> {
 
 /// Serves snmpd's `pass_persist` protocol. The report is cached briefly, so that the many requests of a walk share one.
 fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
-    let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<Report>, Instant)>);
+    let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<NodeView>, Instant)>);
     while let Some(verb) = lines.next() {
         match verb.as_str() {
             "PING" => emit!("PONG"),
             "get" | "getnext" => {
                 known.take_if(|(_, at)| at.elapsed() > POLL_INTERVAL);
-                let (report, _) =
-                    known.get_or_insert_with(|| (report(common).ok().map(|it| it.report), Instant::now()));
+                let (report, _) = known.get_or_insert_with(|| (report(common).ok(), Instant::now()));
                 emit!("{}", snmp::reply(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
             }
             "set" => {

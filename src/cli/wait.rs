@@ -10,7 +10,6 @@ use shimai_io::clock;
 use shimai_model::Error;
 use shimai_model::lookup::Object;
 use shimai_model::state::Role;
-use shimai_watch::Report;
 use shimai_watch::view::NodeView;
 
 use super::administer::width;
@@ -71,27 +70,28 @@ fn poll(common: &Common, name: Option<&str>) -> anyhow::Result<Verdict> {
     // `--timeout` limits the whole wait, and each request has its usual limit.
     let common = Common { timeout: None, ..common.clone() };
     let mut view = monitoring::report(&common)?;
-    if view.report.cluster.is_some() && judge(&view, name) == Verdict::Healthy {
+    if view.cluster.is_some() && judge(&view, name) == Verdict::Healthy {
         // Only this reply has the leader's work in progress.
         let words = ["cluster", "status", "--json"];
         match run_manager_command(&common.socket(), words, Some(monitoring::FULL_REPORT_TIMEOUT))? {
             // A long reply arrives in parts, to each of which the client has added a line break.
-            Ok(json) => view.report.cluster = Some(serde_json::from_str(&json.replace('\n', ""))?),
+            Ok(json) => view.cluster = Some(serde_json::from_str(&json.replace('\n', ""))?),
             Err(failure) => return Ok(Verdict::Waiting(failure.complaint().unwrap_or_default())),
         }
     }
     Ok(judge(&view, name))
 }
 
-fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Option<&str>) -> Verdict {
-    if report.is_ending {
+fn judge(view: &NodeView, name: Option<&str>) -> Verdict {
+    let NodeView { findings, catalog_volumes, .. } = view;
+    if view.is_ending {
         return Verdict::Waiting("the daemon is shutting down".into());
     }
-    if !report.has_quorum() {
+    if !view.has_quorum() {
         return Verdict::Waiting("this node has no quorum".into());
     }
     let standalone = Overview::default();
-    let cluster = report.cluster.as_ref().unwrap_or(&standalone);
+    let cluster = view.cluster.as_ref().unwrap_or(&standalone);
     let volume = |name: &str| find_volume(cluster, name);
     let dependents = name.and_then(volume).map(|it| it.dependents.as_slice()).unwrap_or_default();
     let is_selected = |it: &str| name.is_none_or(|name| name == it) || dependents.iter().any(|other| other == it);
@@ -130,12 +130,12 @@ fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Op
         return Verdict::Waiting("the cluster is starting, stopping or moving services".into());
     }
     let Some(name) = name else { return Verdict::Healthy };
-    match is_running(report, cluster, name) {
+    match is_running(view, cluster, name) {
         Some(true) => Verdict::Healthy,
         Some(false) => Verdict::Waiting(format!("{name}: it is not running")),
         None => {
             let services = cluster.services.iter().map(|it| &it.service);
-            let local = report.resources.iter().map(|it| &it.status.name);
+            let local = view.resources.iter().map(|it| &it.name);
             Verdict::UnknownName(Object::Resource.unknown(name, catalog_volumes.iter().chain(services).chain(local)))
         }
     }
@@ -147,10 +147,10 @@ fn find_volume<'a>(cluster: &'a Overview, name: &str) -> Option<&'a VolumeLine> 
 }
 
 /// Whether the volume has a Primary, or the service runs on a node. `None` for an unknown name.
-fn is_running(report: &Report, cluster: &Overview, name: &str) -> Option<bool> {
+fn is_running(view: &NodeView, cluster: &Overview, name: &str) -> Option<bool> {
     let volume = find_volume(cluster, name).map(|it| it.granted_to.is_some());
     let service = cluster.services.iter().filter(|it| it.service == name).map(|it| !it.nodes.is_empty()).max();
-    let local = report.resources.iter().map(|it| &it.status).find(|it| it.name == name);
+    let local = view.resource(name);
     let local = local.map(|it| it.role == Role::Primary || it.peers.iter().any(|peer| peer.role == Role::Primary));
     volume.max(local).or(service)
 }
@@ -173,29 +173,25 @@ mod tests {
         let service = r#"{"service":"data","role":"Promoted","nodes":["a"],"next_nodes":[]}"#;
         let services = vec![serde_json::from_str::<ServiceLine>(service).unwrap()];
         let cluster = Some(Overview { has_quorum: true, volumes, services, ..Overview::default() });
-        NodeView { report: Report { cluster, ..Report::default() }, ..NodeView::default() }.with_warnings(findings)
+        NodeView { cluster, ..NodeView::default() }.with_warnings(findings)
     }
 
     #[test]
-    fn verdict_follows_from_the_code_or_from_the_sentence_of_an_older_daemon() {
-        let past = "failures count against a node until they are cleaned up";
-        for (code, subject, (fact, rule), expected) in [
-            (Code::NodeUnreachable, "a", ("it is unreachable, and its vote is missing", ""), [true, true]),
-            (Code::NodeUnreachable, "b", ("it is unreachable", ""), [true, false]),
-            (Code::HealthUnknown, "a", ("its health is unknown: timeout", ""), [true, true]),
-            (Code::NoSpareVote, "lab", ("one more failure can stop the cluster", ""), [false, false]),
-            (Code::NoFailover, "data", ("it would stop if a were lost", ""), [false, false]),
-            (Code::NotUp, "off", ("it is not up on this node", ""), [false, false]),
-            (Code::NotUp, "data", ("it is not up on this node", ""), [true, true]),
-            (Code::ServiceFailed, "data", ("monitor has failed on a", past), [true, false]),
-            (Code::NoDisk, "data", ("volume data has no disk on a", ""), [true, true]),
+    fn verdict_follows_from_the_code() {
+        for (code, subject, expected) in [
+            (Code::NodeUnreachable, "a", [true, true]),
+            (Code::NodeUnreachable, "b", [true, false]),
+            (Code::HealthUnknown, "a", [true, true]),
+            (Code::NoSpareVote, "lab", [false, false]),
+            (Code::NoFailover, "data", [false, false]),
+            (Code::NotUp, "off", [false, false]),
+            (Code::NotUp, "data", [true, true]),
+            (Code::ServiceFailed, "data", [true, false]),
+            (Code::NoDisk, "data", [true, true]),
         ] {
-            let current = serde_json::to_string(&view(vec![code.finding(subject, "reworded", "", "")]));
-            let older = serde_json::to_string(&view(vec![Finding::new(subject, fact, rule, "")]).report);
-            for json in [current.unwrap(), older.unwrap()] {
-                let view = serde_json::from_str::<NodeView>(&json).unwrap().upgraded();
-                assert_eq!([None, Some("data")].map(|name| judge(&view, name) != Verdict::Healthy), expected, "{json}");
-            }
+            let json = serde_json::to_string(&view(vec![code.finding(subject, "reworded", "", "")])).unwrap();
+            let view = serde_json::from_str::<NodeView>(&json).unwrap();
+            assert_eq!([None, Some("data")].map(|name| judge(&view, name) != Verdict::Healthy), expected, "{json}");
         }
     }
 

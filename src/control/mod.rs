@@ -25,7 +25,6 @@ pub mod private_request;
 pub mod refusal;
 pub mod split_brain;
 pub mod status;
-pub mod vitals;
 
 pub use line::{DEPTH_MAX, DecodeError, LINE_BYTES_MAX, decode_request, decode_response, encode};
 pub use message::{Options, Request, Response, Verb};

@@ -4,6 +4,10 @@
 //! render it for people and for scripts that already parse DRBD's output.
 //!
 //! Sizes are in KiB, except `size_sectors`. Counters start when the resource comes up.
+//!
+//! The reply to `status` lacks the fields that serde skips. The report of `watch` has most of them.
+//!
+//! Some fields take a scan to compute. Only a *detailed* status has them, and they are empty in any other.
 
 mod daemon_info;
 pub mod events;
@@ -18,14 +22,19 @@ use core::net::SocketAddr;
 
 pub use daemon_info::{BlockDevice, DaemonInfo};
 pub use json::json;
-pub use json::json_with;
 pub use proc_drbd::proc_drbd;
 use serde::{Deserialize, Serialize};
 pub use shell::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 pub use text::{RenderOptions, text};
 
+use super::causes::{DetachCause, DisconnectCause};
+use super::checksums::ChecksumStatus;
+use super::copies::CopyStatus;
 use super::names;
+
+/// The number of equal-sized regions in a volume's [map](VolumeStatus::map).
+pub const MAP_CELLS: u64 = 128;
 
 /// The status of a resource, including its volumes and peers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,6 +62,40 @@ pub struct ResourceStatus {
     /// The peers, sorted by node id.
     #[serde(default)]
     pub peers: Vec<PeerStatus>,
+    /// Whether the resource follows the multi-copy rules.
+    #[serde(skip)]
+    pub is_multi_copy: bool,
+    /// Whether the disks of a pair have the mark of a restore that has not finished.
+    #[serde(skip)]
+    pub has_unfinished_restore: bool,
+    /// Whether the cluster manager controls promotion and this node currently has no lease.
+    #[serde(skip)]
+    pub lacks_lease: bool,
+    /// Whether a `fencing` policy prevents promotion while the peer may be in use.
+    #[serde(skip)]
+    pub has_fencing: bool,
+    /// The copies of a multi-copy resource. Only in a detailed status.
+    #[serde(skip)]
+    pub copies: Option<CopyStatus>,
+    /// The read statistics of all NBD clients. Only in a detailed status.
+    #[serde(skip)]
+    pub reads: Traffic,
+    /// The write statistics of all NBD clients, including flushes, trims and write-zeroes. Only in a detailed status.
+    #[serde(skip)]
+    pub writes: Traffic,
+}
+
+/// NBD request statistics for reads or for writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// The number of completed requests.
+    pub requests: u64,
+    /// The number of completed requests that failed.
+    pub errors: u64,
+    /// The bytes requested by reads or carried by writes.
+    pub bytes: u64,
+    /// The total time that requests have spent in the daemon, including those still in flight.
+    pub waited_us: u64,
 }
 
 /// The reasons why application I/O is suspended.
@@ -125,6 +168,23 @@ pub struct VolumeStatus {
     /// A message that explains why the volume has no disk. `None` if it has one, or if no attach was attempted.
     #[serde(default)]
     pub reason: Option<String>,
+    /// The cause of `reason`.
+    #[serde(skip)]
+    pub cause: DetachCause,
+    /// Whether a split brain was detected and is still unresolved.
+    #[serde(skip)]
+    pub is_split_brain: bool,
+    /// The seconds since the end of the last verify that compared all blocks in one run. `None` if there was none since
+    /// the resource came up.
+    #[serde(skip)]
+    pub verified_ago_s: Option<u64>,
+    /// The percentage out of sync, rounded up, for each of the [`MAP_CELLS`] regions. Empty if the volume is fully in
+    /// sync. Only in a detailed status.
+    #[serde(skip)]
+    pub map: Vec<u8>,
+    /// `None` if the disk has no checksums. Only in a detailed status.
+    #[serde(skip)]
+    pub checksums: Option<ChecksumStatus>,
 }
 
 /// One peer of the resource.
@@ -158,6 +218,9 @@ pub struct PeerStatus {
     /// A message that explains why the peer is not connected.
     #[serde(default)]
     pub reason: Option<String>,
+    /// The cause of `reason`.
+    #[serde(skip)]
+    pub cause: DisconnectCause,
     /// The time since the peer last showed activity. `None` while it is connected, or if it has not connected since the
     /// daemon started.
     #[serde(default)]
@@ -303,6 +366,52 @@ impl ResourceStatus {
         let is_replicating = matches!(link.replication, C::Connected | C::VerifyS | C::VerifyT);
         if is_current && is_replicating && link.peer_disk == DiskState::UpToDate { link.out_of_sync_kib } else { 0 }
     }
+
+    /// The replication status of every volume with every peer.
+    pub fn links(&self) -> impl Iterator<Item = &PeerVolumeStatus> {
+        self.peers.iter().flat_map(|peer| &peer.volumes)
+    }
+
+    /// The checksum status of each volume whose disk has checksums. Empty unless the status is detailed.
+    pub fn checksums(&self) -> impl Iterator<Item = &ChecksumStatus> {
+        self.volumes.iter().filter_map(|volume| volume.checksums.as_ref())
+    }
+
+    /// Whether any disk has checksums. False unless the status is detailed.
+    #[must_use]
+    pub fn has_checksums(&self) -> bool {
+        self.checksums().next().is_some()
+    }
+
+    /// The number of reachable UpToDate disks of the volume that has the fewest.
+    #[must_use]
+    pub fn up_to_date_disks(&self) -> usize {
+        let counts = self.volumes.iter().map(|volume| {
+            let links =
+                self.links().filter(|it| it.number == volume.number && it.replication >= ConnectionState::Connected);
+            links.map(|it| it.peer_disk).chain([volume.disk]).filter(|disk| *disk == DiskState::UpToDate).count()
+        });
+        counts.min().unwrap_or(0)
+    }
+
+    /// The worst state among this node's disks.
+    #[must_use]
+    pub fn worst_disk(&self) -> DiskState {
+        self.volumes.iter().map(|volume| volume.disk).min().unwrap_or(DiskState::Diskless)
+    }
+
+    /// The amount out of sync, summed over all volumes. With several peers, it is the largest such sum.
+    #[must_use]
+    pub fn out_of_sync_kib(&self) -> u64 {
+        let sums = self.peers.iter().map(|peer| peer.volumes.iter().map(|link| link.out_of_sync_kib).sum());
+        sums.max().unwrap_or(0)
+    }
+
+    /// Whether any volume has an unresolved split brain.
+    #[must_use]
+    pub fn is_split_brain(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.is_split_brain)
+    }
 }
 
 impl PeerStatus {
@@ -310,6 +419,12 @@ impl PeerStatus {
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.connection >= ConnectionState::WfReportParams
+    }
+
+    /// The reason why the peer is disconnected, unless an operator has asked for that.
+    #[must_use]
+    pub fn fault(&self) -> Option<&str> {
+        self.reason.as_deref().filter(|_| self.cause != DisconnectCause::Operator)
     }
 
     /// The volume with that number.
@@ -385,6 +500,15 @@ mod tests {
             assert!(line.len() < crate::LINE_BYTES_MAX / 100, "{} bytes", line.len());
             assert_eq!(decode_response(&line), Ok(response));
         }
+    }
+
+    #[test]
+    fn disconnect_by_an_operator_is_no_fault_whatever_its_reason_says() {
+        let mut peer = samples::pair().peers.remove(0);
+        peer.reason = Some("reworded".into());
+        assert_eq!(peer.fault(), Some("reworded"));
+        peer.cause = DisconnectCause::Operator;
+        assert_eq!(peer.fault(), None);
     }
 
     #[test]

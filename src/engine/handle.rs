@@ -9,13 +9,9 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use shimai_control::causes::Causes;
 use shimai_control::checkpoint::CheckpointStatus;
-use shimai_control::checksums::ChecksumStatus;
-use shimai_control::copies::CopyStatus;
 use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
-use shimai_control::vitals::Vitals;
 use shimai_io::backend::Backend;
 use shimai_io::clock;
 use shimai_io::io_flusher::set_io_flusher;
@@ -45,9 +41,6 @@ pub type ReplyCallback = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
 /// Called once, on the resource's thread, with the resource's status.
 pub type StatusCallback = Box<dyn FnOnce(ResourceStatus) + Send>;
-
-/// Called once, on the resource's thread, with the resource's status and its additional monitoring data.
-pub type VitalsCallback = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
 
 /// Called once, on the resource's thread, with the split-brain report.
 pub type SplitBrainCallback = Box<dyn FnOnce(SplitBrainReport) + Send>;
@@ -108,18 +101,6 @@ pub enum EngineError {
     Busy(usize),
 }
 
-/// All that monitoring shows of a resource, from one instant.
-#[derive(Debug)]
-pub struct Inspection {
-    pub status: ResourceStatus,
-    pub vitals: Vitals,
-    pub causes: Causes,
-    /// One for each volume whose disk has checksums.
-    pub checksums: Vec<ChecksumStatus>,
-    /// `None` for a pair.
-    pub copies: Option<CopyStatus>,
-}
-
 /// A message to a resource's thread.
 pub(super) enum Control {
     /// A command for the replica state machine.
@@ -161,7 +142,7 @@ pub(super) enum Control {
     /// A better explanation of why the volume has no disk.
     DiskReason {
         volume: usize,
-        message: String,
+        refusal: Refusal,
     },
     /// A question or a client from the port that all resources share.
     SharedPort(SharedPortMessage),
@@ -262,8 +243,8 @@ pub(super) enum Control {
     Cancel(CommandId),
     /// Requests the resource's status.
     Status(StatusCallback),
-    /// Requests the status and the additional monitoring data.
-    Inspect(Box<dyn FnOnce(Inspection) + Send>),
+    /// Requests the status with its details.
+    DetailedStatus(StatusCallback),
     /// Disconnect the clients, demote, disconnect, detach and exit. If the replica refuses, keep running.
     StopGracefully(ReplyCallback),
     /// A request that concerns the next daemon.
@@ -399,8 +380,8 @@ impl ResourceHandle {
     }
 
     /// Replaces the reason that the status gives for a volume without a disk.
-    pub fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
-        self.mailbox.try_send(Control::DiskReason { volume, message })
+    pub fn set_disk_reason(&self, volume: usize, refusal: Refusal) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::DiskReason { volume, refusal })
     }
 
     /// Sets the options that the replica may choose by itself.
@@ -506,14 +487,9 @@ impl ResourceHandle {
         self.mailbox.try_send(Control::Status(callback))
     }
 
-    /// As [`Self::status`], with the additional monitoring data.
-    pub fn vitals(&self, callback: VitalsCallback) -> Result<(), EngineError> {
-        self.inspect(Box::new(move |found| callback(found.status, found.vitals)))
-    }
-
-    /// As [`Self::vitals`], with the parts that the released types have no fields for.
-    pub fn inspect(&self, callback: Box<dyn FnOnce(Inspection) + Send>) -> Result<(), EngineError> {
-        self.mailbox.try_send(Control::Inspect(callback))
+    /// As [`Self::status`], with the details that take a scan to compute.
+    pub fn detailed_status(&self, callback: StatusCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::DetailedStatus(callback))
     }
 
     /// Requests the split-brain report, with at most `ranges_max` ranges per volume.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use shimai_control::vitals::Traffic;
+use shimai_control::status::Traffic;
 use shimai_model::time::Instant;
 
 /// When waiting requests last made progress, in nanoseconds; 0 while none waits. Other threads read it without waking

@@ -58,7 +58,6 @@ pub use disk::pool_file;
 pub use disk::snapshot_copy::CopyTarget;
 pub use disk::snapshot_layer::LayerTarget;
 pub use disk::snapshot_store::SnapshotHeader;
-pub use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use liveness::is_resource_thread;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};

@@ -160,14 +160,8 @@ format!("the scheduler has failed: {why}"),
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail
-    /// counts, the members with their network paths, and the leader's current actions. The caller supplies
-    /// `pool_warnings`, because the usage of pools is not in the log.
-    pub async fn status_report(&self, is_full: bool, pool_warnings: Vec<Finding>) -> String {
-        self.status_report_with(is_full, &self.health_with(pool_warnings, None)).await
-    }
-
-    /// As [`status_report`](Self::status_report), with a health that the caller has computed.
-    pub async fn status_report_with(&self, is_full: bool, health: &Health) -> String {
+    /// counts, the members with their network paths, and the leader's current actions.
+    pub async fn status_report(&self, is_full: bool, health: &Health) -> String {
         let mut sections = vec![health.to_string(), self.status(&[])];
         if is_full {
             if self.isolation().is_none() {

@@ -101,7 +101,7 @@ impl Manager {
             }
             AdminOperation::Status { words } if form == Form::Json => self.selected_status(state, words.clone()),
             AdminOperation::Status { words } if words.iter().all(|word| word == "--full") => {
-                self.status_report(!words.is_empty(), Vec::new()).await.into()
+                self.status_report(!words.is_empty(), &self.health_with(Vec::new(), None)).await.into()
             }
             AdminOperation::Status { words } => self.status(words).into(),
             AdminOperation::Why { service } => {

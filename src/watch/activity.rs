@@ -4,24 +4,22 @@ use serde::Serialize;
 use shimai_api::build;
 use shimai_api::view::{HealthProblem, HostActivity, LinkView, ProblemId, SyncProgress, TrafficView};
 use shimai_cluster::report::finding::Finding;
-use shimai_control::status::{PeerVolumeStatus, SyncStatus};
-use shimai_control::vitals::Traffic;
+use shimai_control::status::{PeerVolumeStatus, SyncStatus, Traffic};
 
-use super::ResourceReport;
 use super::view::NodeView;
 
 /// `None` if the resource is not up, or does not respond.
-pub fn of(NodeView { report, findings, .. }: &NodeView, name: &str) -> Option<HostActivity> {
-    let ResourceReport { status, vitals } = report.resources.iter().find(|it| it.status.name == name)?;
+pub fn of(view: &NodeView, name: &str) -> Option<HostActivity> {
+    let status = view.resource(name)?;
     let links = status.peers.iter().flat_map(|peer| peer.volumes.iter().map(move |volume| link(&peer.name, volume)));
     Some(build!(HostActivity {
-        node: report.node.clone(),
-        at_ms: report.at_ms,
-        reads: traffic(vitals.reads),
-        writes: traffic(vitals.writes),
+        node: view.node.clone(),
+        at_ms: view.at_ms,
+        reads: traffic(status.reads),
+        writes: traffic(status.writes),
         links: links.collect(),
-        out_of_sync_map: vitals.volumes.iter().flat_map(|volume| volume.map.iter().copied()).collect(),
-        problems: findings.iter().filter(|it| it.subject == name).cloned().map(problem).collect(),
+        out_of_sync_map: status.volumes.iter().flat_map(|volume| volume.map.iter().copied()).collect(),
+        problems: view.findings.iter().filter(|it| it.subject == name).cloned().map(problem).collect(),
     }))
 }
 

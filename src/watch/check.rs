@@ -4,10 +4,10 @@
 //! Invariant: an unknown state fails. A resource that is down or not responding fails every check about it.
 
 use shimai_cluster::status::NodeState;
+use shimai_control::status::ResourceStatus;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::view::NodeView;
-use super::{Report, ResourceReport};
 
 /// A health check. `docs/reference/metrics.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,65 +70,55 @@ pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
     digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << (10 * power))).ok_or(LagError)
 }
 
-/// Evaluates a health check. Returns the reason why it fails, or `None` if it passes.
-#[must_use]
-pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> Option<String> {
-    evaluate(&NodeView::of_released(report), check, scope)
-}
-
 /// Returns the reason why a check fails, or `None` if it passes.
 pub fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<String> {
-    let report = &view.report;
     let is_selected = |name: &&String| scope.resource.is_none_or(|only| only == *name);
-    let no_quorum = || fail_unless(report.has_quorum(), "this node has no quorum");
+    let no_quorum = || fail_unless(view.has_quorum(), "this node has no quorum");
     let unresponsive =
-        || report.silent.iter().find(is_selected).map(|name| format!("{name}: its thread is not responding"));
+        || view.silent.iter().find(is_selected).map(|name| format!("{name}: its thread is not responding"));
     let resources = || {
-        let mut selected = report.resources.iter().filter(|it| is_selected(&&it.status.name)).peekable();
-        let down = || report.down.iter().find(is_selected).map(|name| format!("{name}: not up"));
+        let mut selected = view.resources.iter().filter(|it| is_selected(&&it.name)).peekable();
+        let down = || view.down.iter().find(is_selected).map(|name| format!("{name}: not up"));
         unresponsive()
             .or_else(down)
             .or_else(|| fail_unless(selected.peek().is_some(), "there is no such resource"))
             .or_else(|| {
-                selected.find_map(|it| {
-                    Some(format!("{}: {}", it.status.name, check_resource(view, it, check, scope.lag_bytes)?))
-                })
+                selected.find_map(|it| Some(format!("{}: {}", it.name, check_resource(it, check, scope.lag_bytes)?)))
             })
     };
-    let only_votes = report.cluster.iter().flat_map(|it| &it.members).any(|it| it.name == report.node && it.is_arbiter);
+    let only_votes = view.cluster.iter().flat_map(|it| &it.members).any(|it| it.name == view.node && it.is_arbiter);
     match check {
         Check::Quorum => no_quorum(),
         Check::Liveness => unresponsive(),
-        Check::Readiness if report.is_ending => Some("the daemon is shutting down".into()),
+        Check::Readiness if view.is_ending => Some("the daemon is shutting down".into()),
         Check::Readiness if only_votes => no_quorum(),
-        Check::Health => resources().or_else(no_quorum).or_else(|| missing_service(report, scope.resource)),
+        Check::Health => resources().or_else(no_quorum).or_else(|| missing_service(view, scope.resource)),
         _ => resources(),
     }
 }
 
 /// The result of [`Check::Readiness`] for one resource, without a search for its name.
-pub(crate) fn is_ready(view: &NodeView, resource: &ResourceReport) -> bool {
-    !view.report.is_ending && check_resource(view, resource, Check::Readiness, None).is_none()
+pub(crate) fn is_ready(view: &NodeView, status: &ResourceStatus) -> bool {
+    !view.is_ending && check_resource(status, Check::Readiness, None).is_none()
 }
 
-fn check_resource(view: &NodeView, resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
-    let ResourceReport { status, vitals } = resource;
-    let also = |check| check_resource(view, resource, check, lag_bytes);
+fn check_resource(status: &ResourceStatus, check: Check, lag_bytes: Option<u64>) -> Option<String> {
+    let also = |check| check_resource(status, check, lag_bytes);
     let is_primary = status.role == Role::Primary;
     match check {
         Check::Primary => {
-            fail_unless(is_primary, "Secondary").or_else(|| fail_unless(!vitals.lacks_lease, "the lease has expired"))
+            fail_unless(is_primary, "Secondary").or_else(|| fail_unless(!status.lacks_lease, "the lease has expired"))
         }
         Check::Health | Check::ReadWrite => also(Check::Primary)
-            .or_else(|| fail_unless(resource.copies() > 0, "no UpToDate data is reachable"))
+            .or_else(|| fail_unless(status.up_to_date_disks() > 0, "no UpToDate data is reachable"))
             .or_else(|| fail_unless(!status.suspended.any(), "I/O is suspended")),
-        Check::Replica => fail_unless(!is_primary, "Primary").or_else(|| lag_failure(view, resource, lag_bytes)),
-        Check::UpToDate => (resource.disk() != DiskState::UpToDate).then(|| resource.disk().to_string()),
+        Check::Replica => fail_unless(!is_primary, "Primary").or_else(|| lag_failure(status, lag_bytes)),
+        Check::UpToDate => (status.worst_disk() != DiskState::UpToDate).then(|| status.worst_disk().to_string()),
         Check::Readiness => also(if is_primary { Check::ReadWrite } else { Check::Replica }),
         Check::Promotable if is_primary => also(Check::Primary),
         Check::Promotable => fail_unless(!status.is_granted, "the cluster chooses the Primary")
             .or_else(|| {
-                fail_unless(vitals.has_fencing, "without a `fencing` policy, a disconnected node can be promoted too")
+                fail_unless(status.has_fencing, "without a `fencing` policy, a disconnected node can be promoted too")
             })
             .or_else(|| fail_unless(status.peers.iter().all(|peer| peer.role != Role::Primary), "the peer is Primary"))
             .or_else(|| also(Check::UpToDate)),
@@ -136,32 +126,31 @@ fn check_resource(view: &NodeView, resource: &ResourceReport, check: Check, lag_
     }
 }
 
-fn lag_failure(view: &NodeView, resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
+fn lag_failure(status: &ResourceStatus, lag_bytes: Option<u64>) -> Option<String> {
     use ConnectionState as C;
     // Of several peers, only the Primary matters. Without a Primary, any connected peer does.
-    let peers = &resource.status.peers;
+    let peers = &status.peers;
     let peer = peers.iter().max_by_key(|peer| (peer.role == Role::Primary, peer.connection >= C::Connected));
     let links = || peer.into_iter().flat_map(|peer| &peer.volumes);
     if links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
         return Some("not connected".into());
     }
-    if peers.len() > 1 && resource.status.volumes.iter().all(|volume| volume.client) {
-        return fail_unless(resource.copies() > 0, "no UpToDate data is reachable");
+    if peers.len() > 1 && status.volumes.iter().all(|volume| volume.client) {
+        return fail_unless(status.up_to_date_disks() > 0, "no UpToDate data is reachable");
     }
-    let is_asynchronous =
-        view.replica(&resource.status).is_multi_copy && peer.is_some_and(|peer| peer.protocol == Some('A'));
+    let is_asynchronous = status.is_multi_copy && peer.is_some_and(|peer| peer.protocol == Some('A'));
     // The lag is unknown until the bitmaps have been exchanged.
-    let is_known = resource.disk() >= DiskState::Inconsistent
+    let is_known = status.worst_disk() >= DiskState::Inconsistent
         && links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
     match (lag_bytes, links().map(|link| link.out_of_sync_kib).sum::<u64>()) {
         (Some(most), kib @ 1..) if is_known => (kib > most / 1024).then(|| format!("{kib} KiB behind")),
-        (_, 0) if is_asynchronous && resource.disk() == DiskState::Outdated => None,
-        _ => check_resource(view, resource, Check::UpToDate, None),
+        (_, 0) if is_asynchronous && status.worst_disk() == DiskState::Outdated => None,
+        _ => check_resource(status, Check::UpToDate, None),
     }
 }
 
-fn missing_service(report: &Report, resource: Option<&str>) -> Option<String> {
-    let (cluster, here) = (report.cluster.as_ref()?, &report.node);
+fn missing_service(view: &NodeView, resource: Option<&str>) -> Option<String> {
+    let (cluster, here) = (view.cluster.as_ref()?, &view.node);
     let volumes = cluster.volumes.iter().filter(|it| resource.is_none_or(|only| only == it.resource));
     volumes.flat_map(|it| &it.dependents).find_map(|name| {
         let lines = || cluster.services.iter().filter(|it| it.service.split(':').next() == Some(name));
@@ -180,16 +169,10 @@ fn fail_unless(holds: bool, message: &str) -> Option<String> {
 /// HAProxy keeps any state that a line omits, so each line says both whether the server is up and whether to use it. A
 /// healthy Secondary is reported as in maintenance, not as down.
 #[must_use]
-pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
-    agent_reply(&NodeView::of_released(report), resource)
-}
-
-/// As [`agent_line`], for a whole view.
 pub fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
-    let report = &view.report;
     let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });
-    let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == NodeState::Standby);
+    let mut nodes = view.cluster.iter().flat_map(|cluster| &cluster.nodes);
+    let is_leaving = view.is_ending || nodes.any(|node| node.name == view.node && node.state == NodeState::Standby);
     match (evaluate(Check::Health), evaluate(Check::Replica)) {
         (None, _) if is_leaving => "up drain\n".into(),
         (None, _) => "up ready 100%\n".into(),

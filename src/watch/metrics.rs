@@ -20,7 +20,6 @@ use shimai_model::units::SECTOR_BYTES;
 
 use super::check::is_ready;
 use super::view::NodeView;
-use super::{Report, ResourceReport};
 
 /// The name and help text of every metric. Names that end in `_total` are counters.
 pub const FAMILIES: &[(&str, &str)] = &[
@@ -187,12 +186,7 @@ fn is_counter(name: &str) -> bool {
 
 /// Renders a report in the Prometheus text format.
 #[must_use]
-pub fn render(report: &Report) -> String {
-    render_with(&NodeView::of_released(report))
-}
-
-/// Like [`render`], with the metrics of pools, schedules and certificates.
-pub fn render_with(view: &NodeView) -> String {
+pub fn render(view: &NodeView) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
         true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
         false => [name, "=\"", value, "\""].concat(),
@@ -211,12 +205,7 @@ pub fn render_with(view: &NodeView) -> String {
 /// Renders a report as an OTLP JSON export request. `now` is the time since 1970. Counters have no start time, because
 /// each restarts whenever its resource comes up.
 #[must_use]
-pub fn export(report: &Report, now: Duration) -> String {
-    export_with(&NodeView::of_released(report), now)
-}
-
-/// Like [`export`], with the metrics of pools, schedules and certificates.
-pub fn export_with(view: &NodeView, now: Duration) -> String {
+pub fn export(view: &NodeView, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {
         labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
     };
@@ -231,30 +220,28 @@ pub fn export_with(view: &NodeView, now: Duration) -> String {
         json!({ "name": name, "description": help, kind: data })
     });
     let scope = json!({ "scope": { "name": "shimai" }, "metrics": metrics.collect::<Value>() });
-    let report = &view.report;
-    let own = [("service.name", "shimai"), ("service.instance.id", &report.node), ("service.version", &report.version)];
+    let own = [("service.name", "shimai"), ("service.instance.id", &view.node), ("service.version", &view.version)];
     json!({ "resourceMetrics": [{ "resource": { "attributes": attributes(&own) }, "scopeMetrics": [scope] }] })
         .to_string()
 }
 
 fn add_node_samples(samples: &mut Samples<'_>, view: &NodeView) {
-    let report = &view.report;
-    samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
-    samples.put("shimai_warnings", &[], report.warnings.len() as u64);
-    samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
-    for name in report.down.iter().chain(&report.silent) {
+    samples.put("shimai_build_info", &[("node", &view.node), ("version", &view.version)], true);
+    samples.put("shimai_warnings", &[], view.findings.len() as u64);
+    samples.put("drbd_resource_resources", &[], view.resources.len() as u64);
+    for name in view.down.iter().chain(&view.silent) {
         samples.all(&[("name", name)], &[("shimai_resource_up", 0), ("shimai_resource_ready", 0)]);
     }
-    for resource in &report.resources {
-        let labels = [("name", resource.status.name.as_str())];
-        add_resource_samples(samples, &labels, view, resource);
-        add_volume_samples(samples, &labels, report, resource);
-        resource.status.peers.iter().for_each(|peer| add_peer_samples(samples, &labels, &resource.status, peer));
+    for status in &view.resources {
+        let labels = [("name", status.name.as_str())];
+        add_resource_samples(samples, &labels, view, status);
+        add_volume_samples(samples, &labels, view, status);
+        status.peers.iter().for_each(|peer| add_peer_samples(samples, &labels, status, peer));
+        status.copies.iter().for_each(|copies| add_copy_samples(samples, &status.name, copies));
     }
-    report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
+    view.cluster.iter().for_each(|cluster| add_cluster_samples(samples, view, cluster));
     add_storage_samples(samples, &view.storage);
     add_checksum_samples(samples, view);
-    view.copies.iter().for_each(|(name, status)| add_copy_samples(samples, name, status));
     for CertificateExpiry { interface, file, at } in &view.certificates {
         samples.put(
             "shimai_certificate_expiry_timestamp_seconds",
@@ -265,7 +252,7 @@ fn add_node_samples(samples: &mut Samples<'_>, view: &NodeView) {
 }
 
 fn add_checksum_samples(samples: &mut Samples<'_>, view: &NodeView) {
-    for (name, status) in view.checksums.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it))) {
+    for (name, status) in view.resources.iter().flat_map(|all| all.checksums().map(move |it| (&all.name, it))) {
         let number = status.volume.to_string();
         let labels = [("name", name.as_str()), ("volume", &number)];
         let rows = [
@@ -363,8 +350,7 @@ fn add_space_samples(samples: &mut Samples<'_>, volume: &VolumeView) {
     samples.all(&[name], &rows);
 }
 
-fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, resource: &ResourceReport) {
-    let ResourceReport { status, vitals } = resource;
+fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, status: &ResourceStatus) {
     let promotion = Promotion::of(status);
     samples.state("drbd_resource_role", labels, Role::ALL.iter().map(|it| it.name()), status.role.name());
     let rows = [
@@ -372,12 +358,12 @@ fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &No
         ("drbd_resource_maypromote", promotion.may_promote.into()),
         ("drbd_resource_promotionscore", promotion.score as u64),
         ("shimai_resource_up", 1),
-        ("shimai_resource_ready", is_ready(view, resource).into()),
-        ("shimai_resource_copies", resource.copies() as u64),
-        ("shimai_resource_split_brain", resource.is_split_brain().into()),
+        ("shimai_resource_ready", is_ready(view, status).into()),
+        ("shimai_resource_copies", status.up_to_date_disks() as u64),
+        ("shimai_resource_split_brain", status.is_split_brain().into()),
     ];
     samples.all(labels, &rows);
-    for (direction, traffic) in [("read", vitals.reads), ("write", vitals.writes)] {
+    for (direction, traffic) in [("read", status.reads), ("write", status.writes)] {
         let labels = [labels, &[("direction", direction)]].concat();
         samples.put("shimai_requests_total", &labels, traffic.requests);
         samples.put("shimai_request_errors_total", &labels, traffic.errors);
@@ -386,14 +372,14 @@ fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &No
     }
 }
 
-fn add_volume_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
-    for volume in &resource.status.volumes {
+fn add_volume_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, status: &ResourceStatus) {
+    for volume in &status.volumes {
         let (number, minor) = (volume.number.to_string(), volume.minor.to_string());
         let labels = [labels, &[("volume", &number), ("minor", &minor)]].concat();
-        let verified = report.proofs.verified_s.get(&format!("{}/{}", resource.status.name, volume.number));
+        let verified = view.proofs.verified_s.get(&format!("{}/{}", status.name, volume.number));
         samples.state("drbd_device_state", &labels, DiskState::ALL.iter().map(|it| it.name()), volume.disk.name());
         let rows = [
-            ("drbd_device_quorum", report.has_quorum().into()),
+            ("drbd_device_quorum", view.has_quorum().into()),
             ("drbd_device_client", volume.client.into()),
             ("drbd_device_unintentionaldiskless", (volume.disk == DiskState::Diskless && !volume.client).into()),
             ("drbd_device_size_bytes", volume.size_sectors * SECTOR_BYTES),
@@ -437,11 +423,11 @@ fn add_peer_samples(samples: &mut Samples<'_>, labels: Labels<'_>, status: &Reso
     }
 }
 
-fn add_cluster_samples(samples: &mut Samples<'_>, report: &Report, cluster: &Overview) {
+fn add_cluster_samples(samples: &mut Samples<'_>, view: &NodeView, cluster: &Overview) {
     let labels = [("cluster_name", cluster.cluster.as_str())];
     samples.put("shimai_cluster_quorum", &labels, cluster.has_quorum);
     samples.put("shimai_cluster_survives_any_loss", &labels, cluster.survives_any_loss);
-    samples.put("shimai_drill_last_timestamp_seconds", &labels, report.proofs.drilled_s.unwrap_or(0));
+    samples.put("shimai_drill_last_timestamp_seconds", &labels, view.proofs.drilled_s.unwrap_or(0));
     for member in &cluster.members {
         let labels = [labels[0], ("member", &member.name)];
         samples.put("shimai_cluster_member_heard", &labels, member.is_heard);

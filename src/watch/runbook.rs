@@ -1,8 +1,9 @@
 //! `shimai runbook`: a Markdown guide to the commands for each situation, with this installation's names. It should be
 //! stored where it is readable without the cluster.
 
+use shimai_control::status::ResourceStatus;
+
 use super::view::NodeView;
-use super::{Report, ResourceReport};
 
 const CLUSTER_SECTION: &str = "
 ## Maintenance on {node}
@@ -123,23 +124,20 @@ Compare the copies with `shimai verify --wait VOLUME` on the Primary, and test a
 ";
 
 /// Renders the node's runbook. The indented commands can be run at any time.
+///
+/// The volumes of the cluster's catalog share one set of procedures.
 #[must_use]
-pub fn render(report: &Report) -> String {
-    render_with(&NodeView::of_released(report))
-}
-
-/// As [`render`]. The volumes of the cluster's catalog share one set of procedures.
-pub fn render_with(NodeView { report, catalog_volumes, .. }: &NodeView) -> String {
+pub fn render(view: &NodeView) -> String {
+    let catalog_volumes = &view.catalog_volumes;
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
-    let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    text.extend(nodes.any(|node| node.name == report.node).then_some(CLUSTER_SECTION));
+    let mut nodes = view.cluster.iter().flat_map(|cluster| &cluster.nodes);
+    text.extend(nodes.any(|node| node.name == view.node).then_some(CLUSTER_SECTION));
     text.extend((!catalog_volumes.is_empty()).then_some(CATALOG_SECTION));
-    text.extend(report.resources.iter().filter(|it| !catalog_volumes.contains(&it.status.name)).map(resource_section));
-    text.replace("{node}", &report.node)
+    text.extend(view.resources.iter().filter(|it| !catalog_volumes.contains(&it.name)).map(resource_section));
+    text.replace("{node}", &view.node)
 }
 
-fn resource_section(resource: &ResourceReport) -> String {
-    let status = &resource.status;
+fn resource_section(status: &ResourceStatus) -> String {
     let disks = status
         .volumes
         .iter()

@@ -4,11 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shimai_cluster::report::isolation::UNKNOWN;
-use shimai_control::status::SyncStatus;
-use shimai_control::vitals::Traffic;
+use shimai_control::status::{ResourceStatus, SyncStatus, Traffic};
 
 use super::view::NodeView;
-use super::{Report, ResourceReport};
 
 /// The number of samples in a plot.
 const PLOT_SAMPLES: usize = 16;
@@ -25,32 +23,26 @@ pub struct Screen {
 
 impl Screen {
     /// Adds a report to the history, and returns the lines to display.
-    pub fn draw(&mut self, report: &Report) -> Vec<String> {
-        self.draw_with(&NodeView::of_released(report))
-    }
-
-    /// As [`Self::draw`], for a whole view.
-    pub fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
-        let NodeView { report, causes, .. } = view;
-        let health = match causes.len() {
+    pub fn draw(&mut self, view: &NodeView) -> Vec<String> {
+        let health = match view.causes.len() {
             0 => "all is well".to_owned(),
             count => format!("WARNINGS: {count}"),
         };
-        let mut lines = vec![format!("{}  {} UTC  {health}", report.node, time(report.at_ms / 1000))];
-        lines.extend(cluster(report));
-        for (place, line) in causes.iter().flat_map(|cause| cause.lines().into_iter().enumerate()) {
+        let mut lines = vec![format!("{}  {} UTC  {health}", view.node, time(view.at_ms / 1000))];
+        lines.extend(cluster(view));
+        for (place, line) in view.causes.iter().flat_map(|cause| cause.lines().into_iter().enumerate()) {
             lines.push(if place == 0 { format!("! {line}") } else { format!("    {line}") });
         }
-        for resource in &report.resources {
-            let samples = self.samples.entry(resource.status.name.clone()).or_default();
-            samples.push_back((report.at_ms, [resource.vitals.reads, resource.vitals.writes]));
+        for status in &view.resources {
+            let samples = self.samples.entry(status.name.clone()).or_default();
+            samples.push_back((view.at_ms, [status.reads, status.writes]));
             samples.drain(..samples.len().saturating_sub(PLOT_SAMPLES + 1));
             lines.push(String::new());
-            lines.extend(replication(resource, view.catalog_volumes.contains(&resource.status.name)));
+            lines.extend(replication(status, view.catalog_volumes.contains(&status.name)));
             lines.extend((0..2).filter_map(|direction| traffic(samples.make_contiguous(), direction)));
         }
         lines.push(String::new());
-        for event in report.timeline.iter().rev().take(TIMELINE_EVENTS) {
+        for event in view.timeline.iter().rev().take(TIMELINE_EVENTS) {
             let cause = event.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
             lines.push(format!("{}  #{}{cause}  {}", time(event.at_s), event.number, event.sentence));
         }
@@ -59,8 +51,8 @@ impl Screen {
     }
 }
 
-fn cluster(report: &Report) -> Vec<String> {
-    let Some(cluster) = &report.cluster else { return Vec::new() };
+fn cluster(view: &NodeView) -> Vec<String> {
+    let Some(cluster) = &view.cluster else { return Vec::new() };
     let members = cluster.members.iter().map(|member| {
         let node = cluster.nodes.iter().find(|node| node.name == member.name);
         let state = if member.is_heard { node.map_or("arbiter", |node| node.state.name()) } else { "UNREACHABLE" };
@@ -73,13 +65,12 @@ fn cluster(report: &Report) -> Vec<String> {
     [head].into_iter().chain(unknown).chain(members).collect()
 }
 
-fn replication(resource: &ResourceReport, is_in_catalog: bool) -> Vec<String> {
-    let status = &resource.status;
+fn replication(status: &ResourceStatus, is_in_catalog: bool) -> Vec<String> {
     let peer = status.main_peer();
     let peer_volume = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
     let mut lines =
         vec![format!("{}: {} {}{}", status.name, status.node_name, status.role, peer_volume.unwrap_or_default())];
-    for (volume, vitals) in status.volumes.iter().zip(&resource.vitals.volumes) {
+    for volume in &status.volumes {
         let link = peer.and_then(|peer| peer.volume(volume.number));
         let peer_volume =
             link.map(|link| format!("/{} {}", link.peer_disk, link.replication_name())).unwrap_or_default();
@@ -90,10 +81,10 @@ fn replication(resource: &ResourceReport, is_in_catalog: bool) -> Vec<String> {
             volume.disk
         ));
         lines.extend(link.and_then(|link| link.sync).map(progress));
-        let marked_kib = resource.links().filter(|it| it.number == volume.number).map(|it| it.out_of_sync_kib).max();
-        if let Some(kib) = marked_kib.filter(|_| !vitals.map.is_empty()) {
+        let marked_kib = status.links().filter(|it| it.number == volume.number).map(|it| it.out_of_sync_kib).max();
+        if let Some(kib) = marked_kib.filter(|_| !volume.map.is_empty()) {
             let cell = |cells: &[u8]| bar(cells.iter().max().map_or(0, |it| (*it).into()), 100);
-            let map: String = vitals.map.chunks(4).map(cell).collect();
+            let map: String = volume.map.chunks(4).map(cell).collect();
             lines.push(format!("    [{map}] {} out of sync", size(kib << 10)));
         }
     }

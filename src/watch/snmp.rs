@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::Report;
-use super::check::{Check, CheckScope, failure_reason};
+use super::check::{Check, CheckScope, evaluate};
+use super::view::NodeView;
 
 /// The OID of `shimaiObjects`.
 const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 100;
 /// Returns the reply lines for a `get` or `getnext` of `identifier`. Without a report, the only object says that the
 /// daemon is not responding.
 #[must_use]
-pub fn reply(report: Option<&Report>, wants_next: bool, identifier: &str) -> String {
+pub fn reply(report: Option<&NodeView>, wants_next: bool, identifier: &str) -> String {
     let objects = objects(report);
     let requested: Option<Vec<u32>> =
         identifier.trim_matches('.').split('.').map(|number| number.parse().ok()).collect();
@@ -29,33 +29,31 @@ pub fn reply(report: Option<&Report>, wants_next: bool, identifier: &str) -> Str
     format!(".{}\n{value}", identifier.iter().map(u32::to_string).collect::<Vec<_>>().join("."))
 }
 
-fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
+fn objects(report: Option<&NodeView>) -> BTreeMap<Vec<u32>, String> {
     let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });
     let gauge = |number: u64| format!("gauge\n{}", number.min(u32::MAX.into()));
     let text = |string_value: &str| format!("string\n{}", shimai_model::text::single_line(string_value));
     let scalar = |number: u32| [&ROOT[..], &[number, 0]].concat();
     let mut all = BTreeMap::from([(scalar(1), truth(report.is_some()))]);
     let Some(report) = report else { return all };
-    all.extend([(scalar(2), truth(report.has_quorum())), (scalar(3), gauge(report.warnings.len() as u64))]);
+    all.extend([(scalar(2), truth(report.has_quorum())), (scalar(3), gauge(report.findings.len() as u64))]);
     let mut row = |name: &str, values: &[String]| {
         let index: Vec<u32> = [name.len() as u32].into_iter().chain(name.bytes().map(u32::from)).collect();
         let columns = (2..).zip(values).filter(|_| name.len() <= NAME_BYTES_MAX);
         all.extend(columns.map(|(column, value)| ([&ROOT[..], &[4, 1, column], &index].concat(), value.clone())));
     };
     report.down.iter().chain(&report.silent).for_each(|name| row(name, &[truth(false)]));
-    for resource in &report.resources {
-        let status = &resource.status;
-        let holds = |check| {
-            failure_reason(report, check, CheckScope { resource: Some(&status.name), lag_bytes: None }).is_none()
-        };
+    for status in &report.resources {
+        let holds =
+            |check| evaluate(report, check, CheckScope { resource: Some(&status.name), lag_bytes: None }).is_none();
         let values = [
             truth(holds(Check::Readiness)),
             truth(holds(Check::Primary)),
-            text(resource.disk().name()),
+            text(status.worst_disk().name()),
             text(status.main_peer().map_or("StandAlone", |peer| peer.connection_name())),
-            gauge(resource.copies() as u64),
-            gauge(resource.out_of_sync_kib().div_ceil(1024)),
-            truth(resource.is_split_brain()),
+            gauge(status.up_to_date_disks() as u64),
+            gauge(status.out_of_sync_kib().div_ceil(1024)),
+            truth(status.is_split_brain()),
         ];
         row(&status.name, &values);
     }

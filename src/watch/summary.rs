@@ -17,10 +17,11 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
 use shimai_cluster::status::plan::Reason;
+use shimai_control::status::ResourceStatus;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::view::NodeView;
-use super::{Report, ResourceReport, TimelineEntry, storage_view};
+use super::{TimelineEntry, storage_view};
 
 /// The volumes that the cluster's log describes. The grant records do not identify them, because a record outlives its volume.
 pub struct ManagedVolumes<'a> {
@@ -44,26 +45,26 @@ impl<'a> ManagedVolumes<'a> {
 
 /// `managed` is `None` while no manager runs.
 pub fn of(view: &NodeView, managed: Option<&ManagedVolumes<'_>>) -> SummaryView {
-    let (report, cluster) = (&view.report, view.report.cluster.as_ref());
-    let mut names: BTreeSet<&String> = report.resources.iter().map(|it| &it.status.name).collect();
-    names.extend(report.down.iter().chain(&report.silent));
+    let cluster = view.cluster.as_ref();
+    let mut names: BTreeSet<&String> = view.resources.iter().map(|it| &it.name).collect();
+    names.extend(view.down.iter().chain(&view.silent));
     names.extend(managed.into_iter().flat_map(|it| &it.names));
     let failed: BTreeSet<&String> = cluster.into_iter().flat_map(|it| &it.failures).map(|it| &it.service).collect();
-    let status = match (report.has_quorum(), view.causes.is_empty()) {
+    let status = match (view.has_quorum(), view.causes.is_empty()) {
         (false, _) => HealthStatus::NoQuorum,
         (true, false) => HealthStatus::Degraded,
         (true, true) => HealthStatus::Ok,
     };
     build!(SummaryView {
         cluster: cluster.map(|it| it.cluster.clone()),
-        node: report.node.clone(),
+        node: view.node.clone(),
         status,
         causes: view.causes.iter().cloned().map(cause).collect(),
         nodes: cluster.into_iter().flat_map(|it| it.members.iter().map(move |member| node(it, member))).collect(),
-        volumes: names.into_iter().filter_map(|name| volume(report, managed, name)).collect(),
+        volumes: names.into_iter().filter_map(|name| volume(view, managed, name)).collect(),
         services: cluster.zip(managed).map(|(cluster, managed)| services(cluster, managed)).unwrap_or_default(),
         failed_services: failed.into_iter().cloned().collect(),
-        events: report.timeline.iter().cloned().map(event).collect(),
+        events: view.timeline.iter().cloned().map(event).collect(),
     })
 }
 
@@ -114,19 +115,19 @@ fn services(cluster: &Overview, managed: &ManagedVolumes<'_>) -> Vec<ServiceSumm
 }
 
 /// The entry of one volume. `None` if neither the cluster nor this node has it.
-pub fn volume(report: &Report, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
-    let local = report.resources.iter().find(|it| it.status.name == name);
+pub fn volume(view: &NodeView, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
+    let local = view.resource(name);
     let without_status =
-        |state, copy| build!(VolumeSummary { state, copies: BTreeMap::from([(report.node.clone(), copy)]) });
+        |state, copy| build!(VolumeSummary { state, copies: BTreeMap::from([(view.node.clone(), copy)]) });
     let mut row = match (managed.filter(|it| it.contains(name)), local) {
-        (Some(managed), _) => managed_volume(managed.state, name, report.has_quorum()),
-        (None, Some(resource)) => local_volume(&report.node, resource),
-        _ if report.down.iter().any(|it| it == name) => without_status(VolumeState::Stopped, CopyState::Stopped),
-        _ if report.silent.iter().any(|it| it == name) => without_status(VolumeState::Unknown, CopyState::Unknown),
+        (Some(managed), _) => managed_volume(managed.state, name, view.has_quorum()),
+        (None, Some(status)) => local_volume(&view.node, status),
+        _ if view.down.iter().any(|it| it == name) => without_status(VolumeState::Stopped, CopyState::Stopped),
+        _ if view.silent.iter().any(|it| it == name) => without_status(VolumeState::Unknown, CopyState::Unknown),
         _ => return None,
     };
     row.name = name.to_owned();
-    row.size = row.size.or(local.map(|it| it.status.volumes.iter().map(|volume| volume.size_sectors * 512).sum()));
+    row.size = row.size.or(local.map(|it| it.volumes.iter().map(|volume| volume.size_sectors * 512).sum()));
     if row.state == VolumeState::Ready && row.primary.is_none() {
         row.state = VolumeState::Stopped;
     } else if row.state == VolumeState::Ready && !row.copies.values().all(|copy| copy.is_healthy()) {
@@ -194,10 +195,10 @@ fn with_problems(recorded: CopyState, condition: &StorageCondition, primary: Opt
     if condition.is_up { worst.map_or(recorded, |(_, state)| state) } else { CopyState::Stopped }
 }
 
-fn local_volume(node: &str, resource: &ResourceReport) -> VolumeSummary {
-    let (status, is_resyncing) = (&resource.status, resource.links().any(|link| link.sync.is_some()));
+fn local_volume(node: &str, status: &ResourceStatus) -> VolumeSummary {
+    let is_resyncing = status.links().any(|link| link.sync.is_some());
     let of_disk = |disk: DiskState| match disk {
-        _ if resource.is_split_brain() => CopyState::SplitBrain,
+        _ if status.is_split_brain() => CopyState::SplitBrain,
         DiskState::UpToDate => CopyState::InSync,
         DiskState::Diskless | DiskState::Failed => CopyState::NoDisk,
         DiskState::Inconsistent if is_resyncing => CopyState::Resyncing,
@@ -205,7 +206,7 @@ fn local_volume(node: &str, resource: &ResourceReport) -> VolumeSummary {
         _ => CopyState::Outdated,
     };
     let is_client = status.volumes.iter().all(|volume| volume.client);
-    let own = if is_client { CopyState::Diskless } else { of_disk(resource.disk()) };
+    let own = if is_client { CopyState::Diskless } else { of_disk(status.worst_disk()) };
     let mut copies = BTreeMap::from([(node.to_owned(), own)]);
     for peer in &status.peers {
         let connected = peer.volumes.iter().filter(|link| link.replication >= ConnectionState::Connected);
@@ -236,9 +237,9 @@ mod tests {
 
     #[test]
     fn resources_that_are_down_or_hung_are_listed_without_a_cluster() {
-        let report = Report { down: vec!["a".into()], silent: vec!["b".into()], ..Report::default() };
-        let states = Vec::from_iter(of(&NodeView::of_released(&report), None).volumes.iter().map(|it| it.state));
+        let view = NodeView { down: vec!["a".into()], silent: vec!["b".into()], ..NodeView::default() };
+        let states = Vec::from_iter(of(&view, None).volumes.iter().map(|it| it.state));
         assert_eq!(states, [VolumeState::Stopped, VolumeState::Unknown]);
-        assert_eq!(volume(&report, None, "c"), None);
+        assert_eq!(volume(&view, None, "c"), None);
     }
 }

@@ -1,24 +1,23 @@
 //! Tests of the health checks, metrics and `top` for various node states.
 
-use shimai_cluster::report::overview::{ServiceLine, VolumeLine};
-use shimai_control::status::samples;
-use shimai_control::vitals::{Traffic, VolumeVitals};
-use shimai_model::state::Role;
+use shimai_cluster::report::overview::{Overview, ServiceLine, VolumeLine};
+use shimai_control::status::{ResourceStatus, Traffic, samples};
+use shimai_model::state::{ConnectionState, DiskState, Role};
 
-use super::check::{Check, CheckScope, NAMES, agent_line, failure_reason, lag_bytes};
-use super::*;
+use super::check::{Check, CheckScope, NAMES, agent_reply, evaluate, lag_bytes};
+use super::view::NodeView;
+use super::{metrics, screen};
 
-fn report(change: impl FnOnce(&mut ResourceReport)) -> Report {
-    let vitals = Vitals { volumes: vec![VolumeVitals::default()], ..Vitals::default() };
-    let mut resource = ResourceReport { status: samples::pair(), vitals };
+fn report(change: impl FnOnce(&mut ResourceStatus)) -> NodeView {
+    let mut resource = samples::pair();
     change(&mut resource);
-    Report { node: "alpha".into(), resources: vec![resource], ..Report::default() }
+    NodeView { node: "alpha".into(), resources: vec![resource], ..NodeView::default() }
 }
 
-fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> Report {
+fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> NodeView {
     report(|it| {
-        (it.status.role, it.status.volumes[0].disk) = (Role::Secondary, disk);
-        let link = &mut it.status.peers[0].volumes[0];
+        (it.role, it.volumes[0].disk) = (Role::Secondary, disk);
+        let link = &mut it.peers[0].volumes[0];
         (link.replication, link.out_of_sync_kib) = (state, out_of_sync_kib);
     })
 }
@@ -27,41 +26,41 @@ fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> R
 fn each_node_state_passes_the_expected_checks() {
     let healthy = || report(|_| ());
     let volume = VolumeLine { dependents: vec!["web".into()], ..VolumeLine::default() };
-    let member = |has_quorum, services| Report {
+    let member = |has_quorum, services| NodeView {
         cluster: Some(Overview { has_quorum, services, volumes: vec![volume.clone()], ..Overview::default() }),
         ..healthy()
     };
     let (service, role, next_nodes) = ("web".into(), "Stopped".into(), vec!["alpha".into()]);
     let starts = ServiceLine { service, role, nodes: Vec::new(), next_role: None, next_nodes, reason: None };
     let unrelated = member(true, vec![ServiceLine { service: "mail".into(), ..starts.clone() }]);
-    assert_eq!(failure_reason(&unrelated, Check::Health, CheckScope::default()), None);
-    let fenced = report(|it| (it.status.role, it.vitals.has_fencing) = (Role::Secondary, true));
+    assert_eq!(evaluate(&unrelated, Check::Health, CheckScope::default()), None);
+    let fenced = report(|it| (it.role, it.has_fencing) = (Role::Secondary, true));
     let away = secondary(ConnectionState::WfConnection, DiskState::UpToDate, 0);
     for (report, line, holding) in [
         (healthy(), "up ready", "health primary read-write uptodate promotable quorum liveness readiness"),
         (
-            Report { is_ending: true, ..healthy() },
+            NodeView { is_ending: true, ..healthy() },
             "up drain",
             "health primary read-write uptodate promotable quorum liveness",
         ),
-        (report(|it| it.vitals.lacks_lease = true), "ready down", "uptodate quorum liveness"),
-        (report(|it| it.status.suspended.user = true), "ready down", "primary uptodate promotable quorum liveness"),
+        (report(|it| it.lacks_lease = true), "ready down", "uptodate quorum liveness"),
+        (report(|it| it.suspended.user = true), "ready down", "primary uptodate promotable quorum liveness"),
         (member(false, vec![]), "ready down", "primary read-write uptodate promotable liveness readiness"),
         (
             member(true, vec![starts]),
             "ready down #web",
             "primary read-write uptodate promotable quorum liveness readiness",
         ),
-        (report(|it| it.status.role = Role::Secondary), "up maint", "replica uptodate quorum liveness readiness"),
+        (report(|it| it.role = Role::Secondary), "up maint", "replica uptodate quorum liveness readiness"),
         (fenced, "up maint", "replica uptodate promotable quorum liveness readiness"),
         (away, "ready down", "uptodate quorum liveness"),
-        (Report { down: vec!["other".into()], ..healthy() }, "ready down #other", "quorum liveness"),
-        (Report { silent: vec!["other".into()], ..healthy() }, "ready down #other", "quorum"),
-        (Report::default(), "ready down", "quorum liveness"),
+        (NodeView { down: vec!["other".into()], ..healthy() }, "ready down #other", "quorum liveness"),
+        (NodeView { silent: vec!["other".into()], ..healthy() }, "ready down #other", "quorum"),
+        (NodeView::default(), "ready down", "quorum liveness"),
     ] {
-        let held = NAMES.iter().filter(|(check, ..)| failure_reason(&report, *check, CheckScope::default()).is_none());
+        let held = NAMES.iter().filter(|(check, ..)| evaluate(&report, *check, CheckScope::default()).is_none());
         assert_eq!(held.map(|(_, name, _)| *name).collect::<Vec<_>>().join(" "), holding);
-        assert!(agent_line(&report, None).starts_with(line), "{holding}: {}", agent_line(&report, None));
+        assert!(agent_reply(&report, None).starts_with(line), "{holding}: {}", agent_reply(&report, None));
     }
 }
 
@@ -76,18 +75,14 @@ fn replica_check_passes_only_with_a_known_lag_within_the_limit() {
         (C::Connected, D::UpToDate, 0, "0", true),
     ] {
         let scope = CheckScope { resource: Some("data"), lag_bytes: Some(lag_bytes(lag).unwrap()) };
-        assert_eq!(
-            failure_reason(&secondary(state, disk, kib), Check::Replica, scope).is_none(),
-            holds,
-            "{state} {lag}"
-        );
+        assert_eq!(evaluate(&secondary(state, disk, kib), Check::Replica, scope).is_none(), holds, "{state} {lag}");
     }
     assert!(["", "MB", "-1", "1 MB", "1XB", "99999999999TB"].iter().all(|text| lag_bytes(text).is_err()));
 }
 
 #[test]
 fn a_name_cannot_forge_a_metric() {
-    let text = metrics::render(&report(|it| it.status.name = "a\"} 1\n\\".into()));
+    let text = metrics::render(&report(|it| it.name = "a\"} 1\n\\".into()));
     assert!(text.contains(r#"shimai_resource_copies{name="a\"} 1\n\\"} 2"#), "{text}");
 }
 
@@ -115,11 +110,11 @@ fn screen_shows_rates_from_the_second_report_on() {
     let mut screen = screen::Screen::default();
     assert!(!screen.draw(&report(|_| ())).concat().contains("writes"));
     let later = report(|it| {
-        it.status = samples::syncing();
-        it.vitals.writes = Traffic { requests: 100, errors: 0, bytes: 4 << 20, waited_us: 25_000 };
-        it.vitals.volumes[0].map = [[0; 4], [1; 4], [100; 4]].concat();
+        *it = samples::syncing();
+        it.writes = Traffic { requests: 100, errors: 0, bytes: 4 << 20, waited_us: 25_000 };
+        it.volumes[0].map = [[0; 4], [1; 4], [100; 4]].concat();
     });
-    let text = screen.draw(&Report { at_ms: 2000, node: "\x1b[2J".into(), ..later }).join("\n");
+    let text = screen.draw(&NodeView { at_ms: 2000, node: "\x1b[2J".into(), ..later }).join("\n");
     for part in ["2.0 MiB/s █", "250 µs", "18.6 % done at 39.5 MiB/s, 327 min 2 s left", "[·▁█]"] {
         assert!(text.contains(part) && !text.contains('\x1b'), "{part}: {text}");
     }

@@ -4,42 +4,52 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shimai_api::view::StorageView;
-use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{self, Cause};
-use shimai_control::causes::Causes;
-use shimai_control::checksums::ChecksumStatus;
+use shimai_cluster::report::overview::Overview;
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
 
 use super::checksums::SnapshotDamage;
 use super::metrics::CertificateExpiry;
-use super::{Report, Warning};
+use super::{LastChecks, TimelineEntry, report_json, silent_thread};
 
-/// One node at one point in time. Its JSON is the released [`Report`] with more keys, which an older daemon does not send.
+/// One node at one point in time. Its JSON is the report of `/report` and `top --json`. Timestamps count from 1970.
 ///
 /// A load balancer's check must not wait for pools or other members, so the daemon adds those parts only on demand.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeView {
-    #[serde(flatten)]
-    pub report: Report,
-    /// The problems. The report's warnings and `causes` are derived from them.
-    #[serde(default)]
+    /// The node's name.
+    pub node: String,
+    /// The daemon's version.
+    pub version: String,
+    /// The time when the view was collected.
+    pub at_ms: u64,
+    /// Whether the daemon is shutting down.
+    pub is_ending: bool,
+    /// The detailed status of each resource that is up and responding, sorted by name.
+    #[serde(flatten, with = "report_json::resources")]
+    pub resources: Vec<ResourceStatus>,
+    /// The names of the resources that are configured for this node but not up.
+    pub down: Vec<String>,
+    /// The names of the resources whose thread is not responding or has died.
+    pub silent: Vec<String>,
+    /// The cluster overview, or `None` if the node is not in a cluster. While the manager is not running, it shows no
+    /// quorum and a failure.
+    pub cluster: Option<Overview>,
+    /// The latest events of the cluster timeline, oldest first.
+    pub timeline: Vec<TimelineEntry>,
+    /// The current problems, most urgent first.
+    #[serde(flatten, with = "report_json::findings")]
     pub findings: Vec<Finding>,
+    /// The times of the last drill and verifies.
+    pub proofs: LastChecks,
     /// The findings, grouped.
     #[serde(default)]
     pub causes: Vec<Cause>,
     /// The resources that `volume create` has made or `volume adopt` has taken over.
     #[serde(default)]
     pub catalog_volumes: Vec<String>,
-    /// The rules of each resource, and why its peers and disks are missing.
-    #[serde(default)]
-    pub replicas: BTreeMap<String, Causes>,
-    /// The copies of each multi-copy resource.
-    #[serde(skip)]
-    pub copies: BTreeMap<String, CopyStatus>,
-    /// The status of each volume that has checksums, by resource.
-    #[serde(skip)]
-    pub checksums: BTreeMap<String, Vec<ChecksumStatus>>,
     #[serde(skip)]
     pub damaged_snapshots: Vec<SnapshotDamage>,
     /// The volumes of the cluster, and this node's pools.
@@ -50,26 +60,30 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// The view for a caller of the released functions, which has only a report.
-    pub(crate) fn of_released(report: &Report) -> Self {
-        Self { report: report.clone(), ..Self::default() }.upgraded()
+    /// The status of a resource that is up and responding.
+    #[must_use]
+    pub fn resource(&self, name: &str) -> Option<&ResourceStatus> {
+        self.resources.iter().find(|status| status.name == name)
     }
 
-    /// Adds the findings and the causes if the view is from a release without them.
-    pub fn upgraded(mut self) -> Self {
-        if self.findings.is_empty() {
-            self.findings = self.report.warnings.iter().map(Warning::to_finding).collect();
-            self.findings.sort_by_key(|finding| !self.causes.iter().any(|cause| cause.fact == finding.fact));
-        }
-        if self.causes.is_empty() {
-            self.causes = health::causes(&self.findings);
-        }
-        self
+    /// The copies of each multi-copy resource, by its name.
+    #[must_use]
+    pub fn copies(&self) -> BTreeMap<&str, &CopyStatus> {
+        self.resources.iter().filter_map(|status| Some((status.name.as_str(), status.copies.as_ref()?))).collect()
     }
 
-    /// The rules and the causes of one of the report's resources.
-    pub(crate) fn replica(&self, status: &ResourceStatus) -> Causes {
-        self.replicas.get(&status.name).cloned().unwrap_or_else(|| Causes::of_released(status))
+    /// Whether this node has quorum. Always true if it is not in a cluster.
+    #[must_use]
+    pub fn has_quorum(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.has_quorum)
+    }
+
+    /// Returns the findings about resources that are down or not responding.
+    pub fn absent_resources(&self) -> Vec<Finding> {
+        let fact = "it is not up on this node";
+        let rule = "a copy that is down receives no writes and cannot take over";
+        let down = self.down.iter().map(|name| Code::NotUp.finding(name, fact, rule, format!("shimai why {name}")));
+        self.silent.iter().map(|name| silent_thread(name)).chain(down).collect()
     }
 
     /// Puts the cluster's `warnings` before those about the local resources, which are details of the same faults.
@@ -80,23 +94,6 @@ impl NodeView {
         }
         self.causes = health::causes(&warnings);
         self.findings = health::causes_first(&warnings);
-        self.report.warnings = self.findings.iter().map(Warning::of_finding).collect();
         self
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shimai_control::status::samples::second_volume;
-
-    use super::*;
-
-    #[test]
-    fn rules_reach_a_client_although_the_status_looks_like_a_pairs() {
-        let (status, mut view) = (second_volume(), NodeView::default());
-        view.replicas.insert(status.name.clone(), Causes { is_multi_copy: true, ..Causes::default() });
-        let decode = |json: String| serde_json::from_str::<NodeView>(&json).unwrap().replica(&status);
-        assert!(decode(serde_json::to_string(&view).unwrap()).is_multi_copy);
-        assert!(!decode(serde_json::to_string(&view.report).unwrap()).is_multi_copy, "an older daemon sends only that");
     }
 }

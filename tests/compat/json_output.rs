@@ -47,7 +47,7 @@ fn json_status_of_every_state_keeps_its_keys() {
             resources.extend(more);
         }
     }
-    check("status-of-samples", || control::status::json(&resources));
+    check("status-of-samples", || control::status::json(&resources, &Default::default()));
 }
 
 #[test]

@@ -11,7 +11,7 @@
 //! A *fork* is a copy of both disks with a simulated power loss. It does not affect the run.
 
 use shimai_model::state::{ConnectionState, DiskState};
-use shimai_replica::why::explain_with_causes;
+use shimai_replica::why::explain;
 
 use crate::contents::{BLOCK, Contents};
 use crate::crash_image::{CrashImage, ResyncDecision, decide_resync_if_promoted, decode, locate_metadata, verdict};
@@ -68,8 +68,7 @@ impl Simulation {
     pub(crate) fn advice(&self, node: usize) -> Vec<String> {
         let Some(process) = &self.nodes[node].process else { return Vec::new() };
         let status = process.resource.status(self.nodes[node].clock.read(self.now));
-        let explanations = explain_with_causes(&status, &process.resource.causes(), None);
-        explanations.into_iter().filter_map(|explanation| explanation.command).collect()
+        explain(&status).into_iter().filter_map(|explanation| explanation.command).collect()
     }
 
     /// W1: checks that `why` suggests a command in every unhealthy state that does not resolve itself.

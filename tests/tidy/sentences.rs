@@ -5,8 +5,6 @@ use crate::rust_text::{code_of, without_tests};
 
 /// The code whose input has no other form than text.
 const EXCEPTIONS: &[&str] = &[
-    // The sentences of earlier releases.
-    "src/control/causes/released.rs",
     // The command line in the replica's released `Explanation`.
     "src/daemon/monitoring/cluster_advice.rs",
     // The stored form of a storage event.

@@ -15,12 +15,7 @@ use crate::copies::CopyStatus;
 
 /// Renders the resources as a JSON array, with a trailing line feed.
 #[must_use]
-pub fn json(resources: &[ResourceStatus]) -> String {
-    json_with(resources, &DaemonInfo::default())
-}
-
-/// As [`json`], with what is known about the daemon.
-pub fn json_with(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
+pub fn json(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
     let objects: Vec<String> = sorted
@@ -298,6 +293,10 @@ mod tests {
 
     use super::super::samples::{pair, syncing};
     use super::*;
+
+    fn json(resources: &[ResourceStatus]) -> String {
+        super::json(resources, &DaemonInfo::default())
+    }
 
     #[test]
     fn a_healthy_pair_has_drbds_keys_in_drbds_order() {

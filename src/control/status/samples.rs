@@ -3,9 +3,10 @@
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::{
-    Parting, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus,
+    Parting, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus, Traffic,
     VolumeStatus,
 };
+use crate::causes::{DetachCause, DisconnectCause};
 
 /// A connected Primary and Secondary with one volume, both UpToDate.
 pub fn pair() -> ResourceStatus {
@@ -35,6 +36,11 @@ pub fn pair() -> ResourceStatus {
             nbd: vec!["nbd+unix:///data?socket=/run/shimai/nbd.sock".into()],
             backing_dev: Some("/dev/vg/data".into()),
             reason: None,
+            cause: DetachCause::Other,
+            is_split_brain: false,
+            verified_ago_s: None,
+            map: Vec::new(),
+            checksums: None,
         }],
         peers: vec![PeerStatus {
             name: "bravo".into(),
@@ -47,6 +53,7 @@ pub fn pair() -> ResourceStatus {
             rs_in_flight: 0,
             epochs: 1,
             reason: None,
+            cause: DisconnectCause::Other,
             away_ms: None,
             path: Some(PathStatus {
                 has_tls: false,
@@ -67,6 +74,13 @@ pub fn pair() -> ResourceStatus {
                 sync: None,
             }],
         }],
+        is_multi_copy: false,
+        has_unfinished_restore: false,
+        lacks_lease: false,
+        has_fencing: false,
+        copies: None,
+        reads: Traffic::default(),
+        writes: Traffic::default(),
     }
 }
 

@@ -5,7 +5,7 @@
 //! Nothing is collected without a request. A hung thread has at most one query pending, and delays only one report, by
 //! [`REPLY_TIMEOUT`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use shimai_cluster::agents::without_url_secrets;
 use shimai_cluster::catalog::advice::for_managed_resource;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::state::timeline::{EventKind, TimelineEvent, format_event};
-use shimai_engine::Inspection;
+use shimai_control::status::ResourceStatus;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
 use shimai_io::{clock, files};
 use shimai_manager::Manager;
 use shimai_model::advice::Advice;
 use shimai_watch::view::NodeView;
-use shimai_watch::{LastChecks, Report, ResourceReport, TimelineEntry};
+use shimai_watch::{LastChecks, TimelineEntry};
 use tokio::sync::Mutex;
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
@@ -51,7 +51,7 @@ pub(crate) struct StatusCollector(Mutex<Cache>);
 struct Cache {
     report: Option<(Instant, Arc<NodeView>)>,
     configured: Option<(Instant, Vec<String>)>,
-    pending_replies: BTreeMap<String, Receiver<Inspection>>,
+    pending_replies: BTreeMap<String, Receiver<ResourceStatus>>,
     /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     check_times: Option<LastChecks>,
 }
@@ -96,51 +96,45 @@ pub(crate) async fn record_drill(node: &Node) {
 impl Cache {
     async fn collect(&mut self, node: &Node) -> NodeView {
         let mut view = self.query_resources(node).await;
-        let NodeView { report, findings, copies, replicas, .. } = &mut view;
-        (report.node, report.version) = (node.name().into(), env!("CARGO_PKG_VERSION").into());
+        view.node = node.name().into();
+        view.version = env!("CARGO_PKG_VERSION").into();
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
-        let is_up = |name: &String| report.silent.contains(name) || replicas.contains_key(name);
-        report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
-        report.is_ending = node.shutdown_phase.current() != ShutdownPhase::NotRequested;
-        report.at_ms = clock::time_of_day().as_millis() as u64;
-        describe_cluster(node, report);
-        *findings = report.absent_resources();
-        for ResourceReport { status, .. } in &report.resources {
-            let mut found = explain::of_replica(node, status, &replicas[&status.name], copies.get(&status.name));
+        let up: BTreeSet<&String> = view.resources.iter().map(|status| &status.name).chain(&view.silent).collect();
+        view.down = configured.iter().filter(|name| !up.contains(name)).cloned().collect();
+        view.is_ending = node.shutdown_phase.current() != ShutdownPhase::NotRequested;
+        view.at_ms = clock::time_of_day().as_millis() as u64;
+        describe_cluster(node, &mut view);
+        view.findings = view.absent_resources();
+        for status in &view.resources {
+            let mut found = explain::of_replica(node, status);
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| for_managed_resource(&mut it.advice, node.name(), &why_command));
             }
-            findings.extend(found);
+            view.findings.extend(found);
         }
-        report.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, report)).await;
+        view.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, &view)).await;
         view
     }
 
     async fn query_resources(&mut self, node: &Node) -> NodeView {
         let mut view = NodeView::default();
-        let report = &mut view.report;
         self.pending_replies
             .retain(|name, reply| node.find(name).is_some() && matches!(reply.try_recv(), Err(TryRecvError::Empty)));
         let names = node.names().into_iter().filter(|name| !self.pending_replies.contains_key(name));
         let requests: Vec<_> =
-            names.filter_map(|name| node.find(&name)).map(|running| (running.inspect(), running)).collect();
+            names.filter_map(|name| node.find(&name)).map(|running| (running.detailed_status(), running)).collect();
         let deadline = Instant::now() + REPLY_TIMEOUT;
 
         for (mut reply, running) in requests {
             match timeout_at(deadline, &mut reply).await {
-                Ok(Ok(Inspection { status, vitals, causes, copies, checksums })) => {
-                    view.checksums.insert(status.name.clone(), checksums);
-                    view.copies.extend(copies.map(|copies| (status.name.clone(), copies)));
-                    view.replicas.insert(status.name.clone(), causes);
-                    report.resources.push(ResourceReport { status, vitals });
-                }
+                Ok(Ok(status)) => view.resources.push(status),
                 Ok(Err(_)) if running.is_stopping() => {}
-                Ok(Err(_)) => report.silent.push(running.name().into()),
+                Ok(Err(_)) => view.silent.push(running.name().into()),
                 Err(_) => drop(self.pending_replies.insert(running.name().into(), reply)),
             }
         }
-        report.silent.extend(self.pending_replies.keys().cloned());
+        view.silent.extend(self.pending_replies.keys().cloned());
         view
     }
 
@@ -164,10 +158,10 @@ impl Cache {
     }
 }
 
-fn record_verifies(check_times: &mut LastChecks, report: &Report) {
-    for ResourceReport { status, vitals } in &report.resources {
-        for (volume, vitals) in status.volumes.iter().zip(&vitals.volumes) {
-            let Some(at) = vitals.verified_ago_s.map(|ago| (report.at_ms / 1000).saturating_sub(ago)) else { continue };
+fn record_verifies(check_times: &mut LastChecks, view: &NodeView) {
+    for status in &view.resources {
+        for volume in &status.volumes {
+            let Some(at) = volume.verified_ago_s.map(|ago| (view.at_ms / 1000).saturating_sub(ago)) else { continue };
             let known = check_times.verified_s.entry(format!("{}/{}", status.name, volume.number)).or_default();
             if at.abs_diff(*known) > JITTER_S {
                 *known = at;
@@ -176,14 +170,14 @@ fn record_verifies(check_times: &mut LastChecks, report: &Report) {
     }
 }
 
-fn describe_cluster(node: &Node, report: &mut Report) {
+fn describe_cluster(node: &Node, view: &mut NodeView) {
     let Some(manager) = node.try_manager() else {
         let failure = Some("the manager is not running".into());
-        report.cluster = membership::is_member(node).then(|| Overview { failure, ..Overview::default() });
+        view.cluster = membership::is_member(node).then(|| Overview { failure, ..Overview::default() });
         return;
     };
-    report.cluster = Some(manager.glance());
-    report.timeline = timeline(&manager);
+    view.cluster = Some(manager.glance());
+    view.timeline = timeline(&manager);
 }
 
 fn timeline(manager: &Manager) -> Vec<TimelineEntry> {

@@ -2,12 +2,10 @@
 
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{adapt_to_gone_nodes, of_restores};
-use shimai_control::causes::Causes;
-use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
 use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
-use shimai_replica::why::{Explanation, explain_with_causes};
+use shimai_replica::why::{Explanation, explain};
 use shimai_watch::why::Why;
 
 use super::node::Node;
@@ -41,15 +39,15 @@ pub(crate) async fn of_cluster(node: &Node, name: Option<&str>) -> Why {
 pub(crate) async fn of_running(
     node: &Node,
     running: &RunningResource,
-    status: &ResourceStatus,
+    mut status: ResourceStatus,
     number: Option<u16>,
 ) -> Vec<Finding> {
     let name = running.name();
     let notes = running.store_notes(number).await.into_iter().filter(|note| note.is_warning);
     let mut found: Vec<Finding> = notes.map(|note| of_explanation(name, note.explanation)).collect();
     found.extend(configuration_mismatch(node, running));
-    let (causes, copies) = running.inspect().await.map(|it| (it.causes, it.copies)).unwrap_or_default();
-    found.extend(of_replica(node, status, &causes, copies.as_ref()));
+    status.copies = running.copy_status().await.ok().flatten();
+    found.extend(of_replica(node, &status));
     // Without quorum, the health lacks these.
     let recorded = node.try_manager().map(|manager| of_restores(&manager.consensus().latest())).unwrap_or_default();
     found.extend(recorded.into_iter().filter(|it| it.subject == name).chain(marker::warning(node, name)));
@@ -57,17 +55,13 @@ pub(crate) async fn of_running(
 }
 
 /// The findings that follow from what a replica has reported.
-pub(super) fn of_replica(
-    node: &Node,
-    status: &ResourceStatus,
-    causes: &Causes,
-    copies: Option<&CopyStatus>,
-) -> Vec<Finding> {
+pub(super) fn of_replica(node: &Node, status: &ResourceStatus) -> Vec<Finding> {
     let name = &status.name;
-    let mut found = copies.map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
-    found.extend(explain_with_causes(status, causes, copies).into_iter().map(|it| of_explanation(name, it)));
+    let mut found =
+        status.copies.as_ref().map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
+    found.extend(explain(status).into_iter().map(|it| of_explanation(name, it)));
     cluster_advice::adapt_to_catalog(node, name, &mut found);
-    if causes.has_unfinished_restore {
+    if status.has_unfinished_restore {
         found.extend(marker::warning_of_mark(node, name));
     }
     if let Some(manager) = node.try_manager().filter(|_| !found.is_empty()) {

@@ -37,12 +37,12 @@ pub(crate) async fn view(node: &Node) -> NodeView {
     let (all, mut view) = (node.all_running(), NodeView::default());
     let due = node.liveness.advance(Instant::now(), all.len()).into_iter().map(|position| &all[position]);
     // More messages would fill the mailbox of a hung thread.
-    let replies: Vec<_> = due.filter(|it| !is_silent(it)).map(|it| (it, it.inspect())).collect();
+    let replies: Vec<_> = due.filter(|it| !is_silent(it)).map(|it| (it, it.detailed_status())).collect();
     let deadline = Instant::now() + REPLY_TIMEOUT;
     for (running, reply) in replies {
-        view.report.silent.extend(timeout_at(deadline, reply).await.is_err().then(|| running.name().to_owned()));
+        view.silent.extend(timeout_at(deadline, reply).await.is_err().then(|| running.name().to_owned()));
     }
-    view.report.silent.extend(all.iter().filter(|it| is_silent(it)).map(|it| it.name().to_owned()));
+    view.silent.extend(all.iter().filter(|it| is_silent(it)).map(|it| it.name().to_owned()));
     view
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String
     };
     let health = health::with_pools(manager, pools, None).await;
     add_unlisted_disks(manager, &mut view.pools).await;
-    let mut sections = vec![manager.status_report_with(is_full, &health).await];
+    let mut sections = vec![manager.status_report(is_full, &health).await];
     sections.extend(storage_text::status_sections(&view, manager.consensus().latest().catalog()));
     sections.join("\n\n")
 }

@@ -45,12 +45,12 @@ pub(crate) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
     let mut view = NodeView::clone(&*collector::report(node, REPORT_CACHE_TIME).await);
     let state = manager.consensus().latest();
     let managed = ManagedVolumes::of(&state);
-    let mut deleted = Vec::from_iter(view.report.down.iter().filter(|name| !managed.contains(name)).cloned());
+    let mut deleted = Vec::from_iter(view.down.iter().filter(|name| !managed.contains(name)).cloned());
     if !deleted.is_empty() {
         // The collector caches the configured names, so it reports a volume as down just after its deletion.
         let configured = node.all().unwrap_or_default();
         deleted.retain(|name| !configured.contains(name));
-        view.report.down.retain(|name| !deleted.contains(name));
+        view.down.retain(|name| !deleted.contains(name));
     }
     // The cluster's warnings cover its own volumes, and are the same on all members.
     view.findings.retain(|it| !managed.contains(&it.subject) && !deleted.contains(&it.subject));
@@ -95,7 +95,7 @@ pub(crate) fn backup_ages(node: &Node) -> BTreeMap<String, u64> {
 async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, Error> {
     let view = collector::report(node, REPORT_CACHE_TIME).await;
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    summary::volume(&view.report, state.as_deref().map(ManagedVolumes::of).as_ref(), name)
+    summary::volume(&view, state.as_deref().map(ManagedVolumes::of).as_ref(), name)
         .ok_or_else(|| Object::Volume.unknown(name, &view.catalog_volumes))
 }
 

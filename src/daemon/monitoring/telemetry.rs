@@ -29,7 +29,7 @@ pub(crate) async fn export(node: Arc<Node>) {
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
 
-        let body = metrics::export_with(&health::whole_view(&node).await, clock::time_of_day());
+        let body = metrics::export(&health::whole_view(&node).await, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();
         match accepted {

@@ -135,7 +135,7 @@ fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resourc
     let (name, number) = (&wanted.name, now.number);
     let message = format!(
         "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
-             configuration has {after}); nothing was changed"
+         configuration has {after}); nothing was changed"
     );
     Some(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("resize {name}/{number}")))
 }
@@ -495,17 +495,8 @@ mod tests {
             "name": "bravo", "node_id": 1, "connection": connection.name(), "role": "Unknown"
         }))
         .unwrap();
-        ResourceStatus {
-            name: "data".into(),
-            node_name: "alpha".into(),
-            node_id: 0,
-            role: Role::Secondary,
-            suspended: Default::default(),
-            is_granted: false,
-            write_ordering: "flush".into(),
-            volumes: vec![volume],
-            peers: vec![peer],
-        }
+        let sample = shimai_control::status::samples::pair();
+        ResourceStatus { role: Role::Secondary, volumes: vec![volume], peers: vec![peer], ..sample }
     }
 
     #[track_caller]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use shimai_config::{MetaDisk, Volume};
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_engine::offline::find_old_end;
 use shimai_io::task::spawn_blocking;
@@ -59,7 +60,7 @@ pub(crate) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path
     let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
     let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
     let next = format!("check-resize {resource}/{}", volume.number);
-    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).next(next))
+    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).caused_by(DetachCause::Grown).next(next))
 }
 
 /// Whether an attach has failed because the disk is failing or full, and not because it is missing, in use or the wrong one.

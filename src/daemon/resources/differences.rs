@@ -84,8 +84,8 @@ pub(crate) async fn perform(
 
 /// Explains differences for which no node has the right data.
 async fn mention_bad_blocks(running: &RunningResource, out: &ReplySink) {
-    let statuses = running.inspect().await.map(|found| found.checksums).unwrap_or_default();
-    for status in statuses.iter().filter(|status| status.bad_blocks > 0) {
+    let Ok(resource) = running.detailed_status().await else { return };
+    for status in resource.checksums().filter(|status| status.bad_blocks > 0) {
         let (name, number, amount) = (running.name(), status.volume, size(status.bad_blocks * 4096));
         out.send(Response::Text(format!(
             "{name}/{number}: {amount} are damaged, and no connected copy can heal them. A snapshot or a backup may \

@@ -9,9 +9,9 @@ use crate::host::reply_sink::ReplySink;
 
 /// True if this node has the only copy, and it has checksums.
 pub(super) async fn is_checked_here(running: &RunningResource) -> bool {
-    running.inspect().await.is_ok_and(|found| {
-        let copies = found.copies.map(|it| it.copies.iter().filter(|copy| !copy.is_diskless).count());
-        !found.checksums.is_empty() && (found.status.peers.is_empty() || copies == Some(1))
+    running.detailed_status().await.is_ok_and(|status| {
+        let copies = status.copies.as_ref().map(|it| it.disks().count());
+        status.has_checksums() && (status.peers.is_empty() || copies == Some(1))
     })
 }
 

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shimai_config::{OptionOverride, Peer, Resource, Rules};
+use shimai_control::causes::DetachCause;
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::copies::CopyStatus;
-use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_control::refusal::StateRefusal;
 use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
 use shimai_engine::shared_port::ExportSource;
 use shimai_engine::{
-    CopyRequest, EngineError, Inspection, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec,
-    SnapshotRequest,
+    CopyRequest, EngineError, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest,
 };
 use shimai_io::task::spawn_blocking;
 use shimai_model::ids::{CheckpointId, CommandId};
@@ -238,15 +238,13 @@ impl RunningResource {
 
     /// Replaces the advice to create metadata if the disk has only grown.
     async fn explain_attach(&self, volume: usize, refusal: Refusal) -> Refusal {
-        // With this code, only a disk without any metadata gets advice.
-        let has_no_metadata =
-            refusal.code == Code::Configuration(ConfigurationRefusal::NoMetadata) && refusal.advice.is_some();
+        let has_no_metadata = refusal.cause == DetachCause::NoMetadata;
         let Some(state_dir) = self.state_dir.as_ref().filter(|_| has_no_metadata) else { return refusal };
         let Some(grown) = attach::grown_disk(self.name(), &self.resource().volumes[volume], state_dir).await else {
             return refusal;
         };
         // A resource that has ended has no status to correct.
-        let _ = self.handle.set_disk_reason(volume, grown.sentence.clone());
+        let _ = self.handle.set_disk_reason(volume, grown.clone());
         grown
     }
 
@@ -340,12 +338,12 @@ impl RunningResource {
         notes
     }
 
-    /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
+    /// Requests the resource's status with its details. Unlike with [`Self::status`], the request is already
     /// sent when this returns, so that many resources reply at once.
-    pub(crate) fn inspect(&self) -> oneshot::Receiver<Inspection> {
+    pub(crate) fn detailed_status(&self) -> oneshot::Receiver<ResourceStatus> {
         let (reply, receiver) = channel();
         // A thread that has ended drops the sender.
-        let _ = self.handle.inspect(reply);
+        let _ = self.handle.detailed_status(reply);
         receiver
     }
 

@@ -229,7 +229,7 @@ pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Error> 
         true => manager.status_json(health).await,
         false => {
             let members = manager.overview().await.members_and_work();
-            format!("{}\n\n{members}", manager.status_report_with(false, &health).await)
+            format!("{}\n\n{members}", manager.status_report(false, &health).await)
         }
     })
 }

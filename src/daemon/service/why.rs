@@ -75,7 +75,7 @@ async fn add_local(
                     Ok(status) => {
                         let status = restrict_to_volume(status?, volume);
                         notes.extend(automatic_devices::missing_notes(node, &status));
-                        explain::of_running(node, &running, &status, volume).await
+                        explain::of_running(node, &running, status, volume).await
                     }
                     Err(_) => vec![shimai_watch::silent_thread(&name)],
                 }

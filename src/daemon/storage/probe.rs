@@ -17,7 +17,6 @@ use shimai_cluster::address::parameters::VipParameters;
 use shimai_cluster::catalog::{self, NodeOffer, NodeOffers, Volume};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::Resource;
-use shimai_engine::Inspection;
 use shimai_io::task::{boxed, spawn_blocking};
 use shimai_manager::Manager;
 use shimai_manager::address::{LinkFault, TrialError, try_addresses};
@@ -118,11 +117,11 @@ pub(crate) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
         ..VolumeProbe::default()
     };
     if let Some(running) = node.find(name)
-        && let Ok(Inspection { status, checksums, .. }) = running.inspect().await
+        && let Ok(status) = running.detailed_status().await
     {
         probe.has_disk = status.volumes.iter().any(|volume| volume.disk > DiskState::Failed);
-        probe.checksums = checksums.first().map(shimai_watch::checksums::view);
-        probe.covered_bytes = checksums.first().and_then(|it| it.covered_bytes);
+        probe.checksums = status.checksums().next().map(shimai_watch::checksums::view);
+        probe.covered_bytes = status.checksums().next().and_then(|it| it.covered_bytes);
         probe.is_serving = status.role == Role::Primary;
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());

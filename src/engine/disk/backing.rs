@@ -17,7 +17,7 @@ use shimai_metadata::layout::INDEXED_AREA_BYTES;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_model::zeroes::is_zero;
 use shimai_replica::event::{DeviceFacts, RememberedSizes};
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 use shimai_replica::store::OpenedStore;
 
 use super::pool_file;
@@ -155,11 +155,13 @@ fn open(path: &Path, direct: bool, claim: Claim, timeout: Duration) -> Result<Bl
 
 fn refusal(error: &BlockFileError, other: ConfigurationRefusal, claimed: ConfigurationRefusal) -> Refusal {
     let code = if error.is_in_use() { claimed } else { other };
-    Refusal { code: Code::Configuration(code), sentence: error.to_string(), advice: None }
+    Refusal::configuration(code, error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use shimai_replica::refusal::Code;
+
     use super::*;
 
     fn paths(directory: &tempfile::TempDir) -> BackingPaths {

@@ -8,19 +8,17 @@
 
 use std::collections::BTreeMap;
 
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_model::ids::CommandId;
 use shimai_replica::refusal::{Code, Refusal};
 
 use crate::specification::BackingPaths;
 
-/// The reason shown for a disk that an operator detached.
-const DETACHED: &str = "an operator detached it";
-
 /// The reason why each volume lost its disk, or failed to attach one.
 #[derive(Debug)]
 pub(crate) struct DiskReasons {
-    volumes: Vec<Option<String>>,
+    volumes: Vec<Option<(DetachCause, String)>>,
     /// The attach and detach commands in progress, each with its volume and stage.
     commands: BTreeMap<CommandId, (usize, DiskCommand)>,
     /// The `down` command that is running or has succeeded. It detaches all disks.
@@ -59,11 +57,13 @@ impl DiskReasons {
     pub(crate) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
         self.down = self.down.filter(|down| *down != id || result.is_ok());
         match (self.commands.remove(&id), result) {
-            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Ok(())) => self.set(volume, None),
+            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Ok(())) => self.clear(volume),
             (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Err(refusal)) => {
-                self.set(volume, Some(refusal.sentence.clone()))
+                self.record_refusal(volume, refusal)
             }
-            (Some((volume, DiskCommand::Detach)), Ok(())) => self.set(volume, Some(DETACHED.to_owned())),
+            (Some((volume, DiskCommand::Detach)), Ok(())) => {
+                self.set(volume, DetachCause::Operator, "an operator detached it")
+            }
             (Some((_, DiskCommand::Detach)), Err(_)) | (None, _) => {}
         }
     }
@@ -74,7 +74,7 @@ impl DiskReasons {
         if let Some((volume, stage @ DiskCommand::Open)) = self.commands.get_mut(&id) {
             *stage = DiskCommand::Attach;
             let volume = *volume;
-            self.set(volume, None);
+            self.clear(volume);
         }
     }
 
@@ -85,12 +85,13 @@ impl DiskReasons {
         let (Code::Configuration(code), Some(Some(paths))) = (refusal.code, backing.get(volume)) else {
             return refusal;
         };
-        if let Some(error) = self.of(volume).filter(|error| !refusal.sentence.contains(error)) {
+        if let Some(error) = self.of(volume).filter(|_| refusal.cause != DetachCause::IoError) {
             refusal.sentence = format!("{}: {error}", refusal.sentence);
         }
         let is_metadata = matches!(code, NoMetadata | MetadataUnreadable | MetaDiskTooSmall);
-        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data).display().to_string();
-        if !refusal.sentence.contains(&path) {
+        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data).display();
+        // The replica names the path of a disk that belongs to another volume.
+        if refusal.cause != DetachCause::WrongOwner {
             // The path comes last, because scripts match DRBD's code and the text that follows it.
             refusal.sentence = format!("{}: {path}", refusal.sentence);
         }
@@ -109,30 +110,47 @@ impl DiskReasons {
     /// only consequences, and do not.
     pub(crate) fn record_error(&mut self, volume: usize, is_attached: bool, error: &str) {
         if is_attached || self.of(volume).is_none() {
-            self.set(volume, Some(error.to_owned()));
+            self.set(volume, DetachCause::Other, error);
         }
     }
 
     /// Why the volume has no disk, if it has none.
     pub(crate) fn of(&self, volume: usize) -> Option<&str> {
-        self.volumes.get(volume).and_then(Option::as_deref)
+        self.volumes.get(volume)?.as_ref().map(|(_, reason)| reason.as_str())
+    }
+
+    /// The cause of [`Self::of`].
+    pub(crate) fn cause(&self, volume: usize) -> Option<DetachCause> {
+        self.volumes.get(volume)?.as_ref().map(|(cause, _)| *cause)
     }
 
     /// Whether an operator has detached the disk, or is detaching it.
     pub(crate) fn is_detached(&self, volume: usize) -> bool {
-        self.of(volume) == Some(DETACHED)
+        self.cause(volume) == Some(DetachCause::Operator)
             || self.commands.values().any(|command| *command == (volume, DiskCommand::Detach))
     }
 
-    pub(crate) fn set(&mut self, volume: usize, reason: Option<String>) {
+    /// Records why an attach has failed.
+    pub(crate) fn record_refusal(&mut self, volume: usize, refusal: &Refusal) {
+        self.set(volume, refusal.cause, &refusal.sentence);
+    }
+
+    pub(crate) fn clear(&mut self, volume: usize) {
         if let Some(entry) = self.volumes.get_mut(volume) {
-            *entry = reason;
+            *entry = None;
+        }
+    }
+
+    fn set(&mut self, volume: usize, cause: DetachCause, reason: &str) {
+        if let Some(entry) = self.volumes.get_mut(volume) {
+            *entry = Some((cause, reason.to_owned()));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::causes::DetachCause;
     use shimai_control::refusal::StateRefusal;
 
     use super::*;
@@ -162,7 +180,26 @@ mod tests {
         command(&mut reasons, 4, DiskCommand::Detach, refused());
         assert_eq!(reasons.of(0), None);
         command(&mut reasons, 5, DiskCommand::Detach, Ok(()));
-        assert_eq!(reasons.of(0), Some(DETACHED));
+        assert_eq!(reasons.of(0), Some("an operator detached it"));
+        assert!(reasons.is_detached(0));
+    }
+
+    #[test]
+    fn refusal_of_an_attach_gets_the_error_and_the_path_unless_its_cause_implies_them() {
+        let backing = [Some(BackingPaths { data: "/dev/a".into(), metadata: None, slot: None })];
+        for (cause, expected) in [
+            (DetachCause::Other, "refused: error: /dev/a"),
+            (DetachCause::IoError, "refused: /dev/a"),
+            (DetachCause::WrongOwner, "refused: error"),
+        ] {
+            let mut reasons = DiskReasons::new(1);
+            reasons.begin(CommandId(1), 0, DiskCommand::Attach);
+            reasons.record_error(0, true, "error");
+            let refusal = Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, "refused").caused_by(cause);
+            let refusal = reasons.with_cause(CommandId(1), refusal, &backing);
+            reasons.complete(CommandId(1), &Err(refusal));
+            assert_eq!((reasons.of(0), reasons.cause(0)), (Some(expected), Some(cause)));
+        }
     }
 
     #[test]

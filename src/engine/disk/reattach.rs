@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::block_file::BlockFile;
 use shimai_io::buffer::BufferPool;
@@ -166,7 +167,7 @@ fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
         return Ok(());
     };
     let message = format!("the disk {} is still slow", file.path().display());
-    Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message))
+    Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message).caused_by(DetachCause::Faulty))
 }
 
 /// Times reads of the first and the last block, one of which is the superblock and so not a hole.

@@ -10,7 +10,7 @@ use shimai_model::ids::CommandId;
 use shimai_model::state::DiskState;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::{Command, Event};
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, checkpoints};
@@ -28,13 +28,8 @@ fn unreadable_record(error: ReadError) -> Refusal {
 
 impl ResourceLoop {
     pub(super) fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {
-        let refuse = |code: ConfigurationRefusal, message: String| Refusal {
-            code: Code::Configuration(code),
-            sentence: message,
-            advice: None,
-        };
         let Some(paths) = self.spec.backing.get(volume).cloned().flatten() else {
-            return callback(Err(refuse(
+            return callback(Err(Refusal::configuration(
                 ConfigurationRefusal::NoDisk,
                 format!("volume {volume} has no disk configured"),
             )));
@@ -44,7 +39,7 @@ impl ResourceLoop {
         }
         if let Some(how) = self.attach_conflict(volume) {
             let code = ConfigurationRefusal::AlreadyAttached;
-            return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
+            return callback(Err(Refusal::configuration(code, format!("{}: {how}", paths.data.display()))));
         }
         let test = match self.admit_opening(id, volume) {
             Ok(test) => test,
@@ -122,7 +117,7 @@ impl ResourceLoop {
             return false;
         };
         let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
-        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, advice: None }));
+        self.on_command_result(id, Err(Refusal::configuration(code, message)));
         true
     }
 

@@ -1,10 +1,9 @@
 //! Handles the messages in a resource's mailbox: commands, queries, and the results of helper threads.
 
 use bytes::Bytes;
-use shimai_control::causes::Causes;
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::status::{PathStatus, ResourceStatus};
-use shimai_control::vitals::Vitals;
 use shimai_io::ring::Operation;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
@@ -21,7 +20,7 @@ use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
 use crate::ResyncHook;
 use crate::disk::diskless_reasons::DiskCommand;
-use crate::handle::{Control, Inspection, ReplyCallback};
+use crate::handle::{Control, ReplyCallback};
 use crate::nbd::exports::export_names;
 use crate::specification::{LinkTls, PeerAddresses};
 use crate::tag::Tag;
@@ -127,7 +126,7 @@ impl ResourceLoop {
             Control::Checksums(specs) => self.set_checksums(specs),
             Control::ChecksumFile { volume, file } => self.on_checksum_file_opened(volume, file),
             Control::Table { volume, call } => self.on_table_call(volume, call),
-            Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
+            Control::DiskReason { volume, refusal } => self.reasons.record_refusal(volume, &refusal),
             Control::SharedPort(message) => self.on_shared_port(message),
             Control::Ublk(message) => {
                 self.with_exports(|nbd, all, events, ring| nbd.on_ublk(message, all, events, ring))
@@ -188,19 +187,12 @@ impl ResourceLoop {
                 self.handle_events();
                 callback(self.status());
             }
-            Control::Inspect(callback) => {
+            Control::DetailedStatus(callback) => {
                 self.handle_events();
-                let [writes, reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
-                let vitals = Vitals { reads, writes, ..self.resource.vitals(self.now) };
-                callback(Inspection {
-                    status: self.status(),
-                    vitals,
-                    causes: self.causes(),
-                    checksums: (0..self.spec.settings.volumes.len())
-                        .filter_map(|it| self.resource.checksum_status(it))
-                        .collect(),
-                    copies: self.resource.copy_status(self.now),
-                });
+                let mut status = self.status();
+                self.resource.add_details(&mut status, self.now);
+                [status.writes, status.reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
+                callback(status);
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),
             Control::Resume(request) => self.on_resume_request(request),
@@ -269,17 +261,6 @@ impl ResourceLoop {
         }
     }
 
-    /// The replica's causes, without those of the reasons that [`Self::status`] replaces.
-    pub(super) fn causes(&self) -> Causes {
-        let mut causes = self.resource.causes();
-        for (index, volume) in self.spec.settings.volumes.iter().enumerate() {
-            if self.opening[index].is_some() || self.reasons.of(index).is_some() {
-                causes.disks.remove(&volume.number.0);
-            }
-        }
-        causes
-    }
-
     pub(super) fn status(&self) -> ResourceStatus {
         let mut status = self.resource.status(self.now);
         for (index, peer) in status.peers.iter_mut().enumerate().take(self.spec.peers.len()) {
@@ -298,10 +279,14 @@ impl ResourceLoop {
             // Use the first export name, which for the first volume is the resource's name.
             let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
             if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
-                volume.reason = match self.opening[index] {
-                    Some(_) => Some("the disk is still being opened".to_owned()),
-                    None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
+                let own_reason = match self.opening[index] {
+                    Some(_) => Some((DetachCause::Other, "the disk is still being opened")),
+                    None => self.reasons.cause(index).zip(self.reasons.of(index)),
                 };
+                if let Some((cause, reason)) = own_reason {
+                    volume.cause = cause;
+                    volume.reason = Some(reason.to_owned());
+                }
             }
             volume.nbd = self.nbd.uris(name, own).collect();
         }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::ring::Ring;
 use shimai_model::ids::CommandId;
@@ -58,6 +59,7 @@ fn reattach_id(volume: usize) -> CommandId {
 /// With this code, the cluster manager starts the resource without the disk.
 fn hung_refusal() -> Refusal {
     Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, "the disk does not complete its requests")
+        .caused_by(DetachCause::Faulty)
 }
 
 impl ResourceLoop {
@@ -67,7 +69,7 @@ impl ResourceLoop {
             if self.resource.take_disk_to_reattach(volume) {
                 self.recoveries[volume].schedule.on_fault(self.now);
                 // The replica has the reason.
-                self.reasons.set(volume, None);
+                self.reasons.clear(volume);
                 self.end_images("the disk was detached or shrunk");
                 self.on_disk_lost_for_snapshots("the disk was detached or shrunk");
             }
@@ -166,7 +168,7 @@ impl ResourceLoop {
             if is_automatic && !recovery.schedule.is_pending() {
                 recovery.schedule.on_fault(self.now);
             }
-            self.reasons.set(volume, Some(hung_refusal().sentence));
+            self.reasons.record_refusal(volume, &hung_refusal());
             return Err(hung_refusal());
         }
         if !is_own {

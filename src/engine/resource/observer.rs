@@ -2,7 +2,6 @@
 //!
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass that may have changed them.
 
-use shimai_control::causes::Causes;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_control::copies::VerifyStatus;
 use shimai_control::status::ResourceStatus;
@@ -14,7 +13,6 @@ use super::ResourceLoop;
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub status: ResourceStatus,
-    pub causes: Causes,
     /// The data for each volume, in the same order as in the status.
     pub volumes: Vec<ObservedVolume>,
 }
@@ -22,7 +20,6 @@ pub struct Observation {
 /// What the status lacks.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedVolume {
-    pub is_split_brain: bool,
     /// Whether a verify of every block has ended since the previous observation.
     pub was_verified: bool,
     /// The latest I/O error, also of a disk that is still attached.
@@ -82,7 +79,6 @@ impl ResourceLoop {
             let number = self.spec.settings.volumes[index].number.0;
             let was_detached = self.reasons.is_detached(index);
             ObservedVolume {
-                is_split_brain: condition.is_split_brain,
                 was_verified: condition.verified != observer.last_conditions.get(index).and_then(|seen| seen.verified),
                 error: self.reasons.of(index).filter(|_| !was_detached).map(str::to_owned),
                 was_detached,
@@ -94,10 +90,10 @@ impl ResourceLoop {
         };
         let volumes = conditions.iter().enumerate().map(observed).collect();
         copies.iter().for_each(|copies| self.report_findings(copies));
-        let (status, causes) = (self.status(), self.causes());
+        let status = self.status();
         if let Some(observer) = &mut self.observer {
             (observer.last_conditions, observer.is_stale) = (conditions, false);
-            (observer.notify)(Observation { status, causes, volumes });
+            (observer.notify)(Observation { status, volumes });
         }
     }
 }

@@ -8,7 +8,7 @@
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_model::ids::CommandId;
 use shimai_replica::event::{Command, Event};
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 
 use super::ResourceLoop;
 use crate::handle::ReplyCallback;
@@ -102,6 +102,5 @@ impl ResourceLoop {
 
 /// Returns the refusal for a request that arrives while the resource is stopping.
 pub(super) fn stopping_refusal() -> Refusal {
-    let code = ConfigurationRefusal::Interrupted;
-    Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), advice: None }
+    Refusal::configuration(ConfigurationRefusal::Interrupted, "the resource is going down")
 }

@@ -8,7 +8,7 @@ use shimai_model::ids::Ticket;
 use shimai_model::units::{BLOCK_BYTES, BlockIndex};
 use shimai_replica::divergence::SplitBrain;
 use shimai_replica::event::Event;
-use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::refusal::Refusal;
 use shimai_replica::snapshot::StoreOperation;
 
 use super::ResourceLoop;
@@ -63,8 +63,7 @@ impl ResourceLoop {
         if self.resource.snapshot(volume).is_none_or(|snapshot| !snapshot.is_whole) {
             let number = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
             let message = format!("volume {number} has no undo snapshot");
-            let code = Code::Configuration(ConfigurationRefusal::InvalidRequest);
-            return callback(Err(Refusal { code, sentence: message, advice: None }));
+            return callback(Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)));
         }
         self.exported_undo.insert(volume);
         callback(Ok(()));

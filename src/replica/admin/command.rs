@@ -10,6 +10,7 @@ use shimai_model::state::{ConnectionState, DiskState, Role};
 use super::handler::Handler;
 use super::refusal::Refusal;
 use crate::Resource;
+use crate::connection::reason::DisconnectReason;
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::lease::state::LeaseState;
 use crate::output::Output;
@@ -134,7 +135,7 @@ impl Resource {
 
     pub(crate) fn disconnect_peer(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
-        self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
+        self.peers[peer].connection.set_reason(Some(DisconnectReason::by_operator()));
     }
 
     pub(crate) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::advice::Advice;
 
@@ -14,6 +15,8 @@ pub struct Refusal {
     pub sentence: String,
     /// What the operator should run next.
     pub advice: Option<Box<Advice>>,
+    /// For an attach, why the volume stays without its disk.
+    pub cause: DetachCause,
 }
 
 /// DRBD's two families of error codes.
@@ -27,11 +30,16 @@ pub enum Code {
 
 impl Refusal {
     pub fn state(code: StateRefusal, sentence: impl Into<String>) -> Self {
-        Self { code: Code::State(code), sentence: sentence.into(), advice: None }
+        Self { code: Code::State(code), sentence: sentence.into(), advice: None, cause: DetachCause::Other }
     }
 
     pub fn configuration(code: ConfigurationRefusal, sentence: impl Into<String>) -> Self {
-        Self { code: Code::Configuration(code), sentence: sentence.into(), advice: None }
+        Self { code: Code::Configuration(code), sentence: sentence.into(), advice: None, cause: DetachCause::Other }
+    }
+
+    /// Sets the [cause](field@Self::cause).
+    pub fn caused_by(self, cause: DetachCause) -> Self {
+        Self { cause, ..self }
     }
 
     /// Suggests a command that needs no review, given as a line without the program's name (`connect data`).

@@ -1,12 +1,10 @@
-//! Builds a resource's status and monitoring data from its state.
+//! Builds a resource's status from its state.
 
 use std::collections::BTreeSet;
 
-use shimai_control::causes::Causes;
 use shimai_control::status::{
-    Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, VolumeStatus,
+    MAP_CELLS, Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, Traffic, VolumeStatus,
 };
-use shimai_control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::time::Instant;
 use shimai_model::units::BlockIndex;
@@ -14,7 +12,6 @@ use shimai_wire::packet::ReplicationProtocol;
 
 use crate::Resource;
 use crate::index::{PeerIndex, VolumeIndex};
-use crate::peer::Peer;
 use crate::request::state::RequestState;
 use crate::resync::progress::BLOCK_KIB;
 use crate::settings::Fencing;
@@ -31,7 +28,7 @@ pub struct VolumeCondition {
     connections: u64,
     sectors: u64,
     is_suspended: bool,
-    pub is_split_brain: bool,
+    is_split_brain: bool,
     /// When a verify of every block last ended.
     pub verified: Option<Instant>,
     verify_of_copies: Option<(bool, bool)>,
@@ -63,19 +60,7 @@ impl Resource {
         })
     }
 
-    /// The rules, and the causes of the reasons in [`Self::status`].
-    pub fn causes(&self) -> Causes {
-        let of_peer = |peer: &Peer| Some((peer.settings.name.clone(), peer.connection.reason()?.cause()));
-        let of_disk = |volume: &Volume| Some((volume.settings.number.0, volume.detach_reason()?.0));
-        Causes {
-            is_multi_copy: self.is_multi_copy(),
-            has_unfinished_restore: self.has_unfinished_restore(),
-            peers: self.peers.iter().filter_map(of_peer).collect(),
-            disks: self.volumes.iter().filter_map(of_disk).collect(),
-        }
-    }
-
-    /// The resource's complete status at `now`, for display and checks.
+    /// The resource's status at `now`, without the details that take a scan to compute.
     #[must_use]
     pub fn status(&self, now: Instant) -> ResourceStatus {
         ResourceStatus {
@@ -95,24 +80,24 @@ impl Resource {
                 "drain"
             }
             .into(),
-            volumes: self.volumes.indices().map(|volume| self.volume_status(volume)).collect(),
+            volumes: self.volumes.indices().map(|volume| self.volume_status(volume, now)).collect(),
             peers: self.peers.indices().map(|peer| self.peer_status(peer, now)).collect(),
+            is_multi_copy: self.is_multi_copy(),
+            has_unfinished_restore: self.has_unfinished_restore(),
+            lacks_lease: self.lease.gate().is_lapsed(now) || self.lease.gate().is_over(),
+            has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
+            copies: None,
+            reads: Traffic::default(),
+            writes: Traffic::default(),
         }
     }
 
-    /// The monitoring data that `status` lacks. The caller fills in the traffic counters.
-    #[must_use]
-    pub fn vitals(&self, now: Instant) -> Vitals {
-        let of_volume = |volume: VolumeIndex| VolumeVitals {
-            is_split_brain: self.split_brain(volume.0).is_some(),
-            verified_ago_s: self.verified_at(volume).map(|at| now.since(at).as_secs()),
-            map: self.map(volume).unwrap_or_default(),
-        };
-        Vitals {
-            lacks_lease: self.lease.gate().is_lapsed(now) || self.lease.gate().is_over(),
-            has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
-            volumes: self.volumes.indices().map(of_volume).collect(),
-            ..Vitals::default()
+    /// Adds the copies, the checksums and the maps to a [status](Self::status) of the same instant.
+    pub fn add_details(&self, status: &mut ResourceStatus, now: Instant) {
+        status.copies = self.copy_status(now);
+        for (index, volume) in self.volumes.indices().zip(&mut status.volumes) {
+            volume.map = self.map(index).unwrap_or_default();
+            volume.checksums = self.checksum_status(index.0);
         }
     }
 
@@ -138,7 +123,7 @@ impl Resource {
         (!slots.is_empty()).then(|| (0..MAP_CELLS).map(percent).collect())
     }
 
-    fn volume_status(&self, volume: VolumeIndex) -> VolumeStatus {
+    fn volume_status(&self, volume: VolumeIndex, now: Instant) -> VolumeStatus {
         let state = &self.volumes[volume];
         VolumeStatus {
             number: state.settings.number.0,
@@ -158,6 +143,11 @@ impl Resource {
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
             reason: state.detach_reason().map(|(_, reason)| reason.clone()),
+            cause: state.detach_reason().map(|(cause, _)| *cause).unwrap_or_default(),
+            is_split_brain: self.split_brain(volume.0).is_some(),
+            verified_ago_s: self.verified_at(volume).map(|at| now.since(at).as_secs()),
+            map: Vec::new(),
+            checksums: None,
         }
     }
 
@@ -186,6 +176,7 @@ impl Resource {
             rs_in_flight: resync,
             epochs: (state.log.len() + state.receiver.epochs().open_epochs()) as u64,
             reason: state.connection.reason().map(ToString::to_string),
+            cause: state.connection.reason().map(|reason| reason.cause()).unwrap_or_default(),
             away_ms: state.connection.away_since().map(|seen| now.since(seen).as_millis() as u64),
             path: None,
             volumes: self.volumes.indices().map(|volume| self.peer_volume_status(volume, peer, now)).collect(),

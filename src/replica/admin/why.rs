@@ -14,8 +14,7 @@ mod connection;
 mod disk;
 mod replication;
 
-use shimai_control::causes::{Causes, DisconnectCause};
-use shimai_control::copies::CopyStatus;
+use shimai_control::causes::DisconnectCause;
 use shimai_control::status::{PeerStatus, ResourceStatus};
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
@@ -41,19 +40,14 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 /// Lists all problems of a resource, the most urgent first.
 #[must_use]
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
-    explain_with_causes(status, &Causes::of_released(status), None)
-}
-
-/// As [`explain`], with the causes that the replica has reported, and the `copies` of a multi-copy resource.
-pub fn explain_with_causes(status: &ResourceStatus, causes: &Causes, copies: Option<&CopyStatus>) -> Vec<Explanation> {
-    let is_multi_copy = copies.is_some() || causes.is_multi_copy;
+    let copies = status.copies.as_ref();
+    let is_multi_copy = status.is_multi_copy;
     // Without the cluster's record of the copies, no host connects and none is promoted.
     let is_recorded = copies.is_none_or(|copies| !copies.copies.is_empty());
     let is_offline =
         |peer: &PeerStatus| copies.iter().flat_map(|it| &it.copies).any(|it| it.is_offline && it.node == peer.name);
-    let mut found = suspended(status, is_multi_copy);
-    let is_left_behind =
-        status.peers.iter().any(|peer| matches!(causes.of_peer(peer), Some(DisconnectCause::LeftBehind(_))));
+    let mut found = suspended(status);
+    let is_left_behind = status.peers.iter().any(|peer| matches!(peer.cause, DisconnectCause::LeftBehind(_)));
     // The explanations of an old disk assume a single peer, which cannot be reached.
     let is_explained = |disk: DiskState| !(is_multi_copy || is_left_behind) || disk <= DiskState::Failed;
     for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
@@ -61,11 +55,11 @@ pub fn explain_with_causes(status: &ResourceStatus, causes: &Causes, copies: Opt
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
         let is_missing_on_peer = peer.is_some_and(|(peer, _)| unannounced_volumes(peer).contains(&volume.number));
         if !is_missing_on_peer || volume.disk <= DiskState::Failed {
-            found.extend(disk(status, volume, causes.of_disk(volume), peer));
+            found.extend(disk(status, volume, peer));
         }
     }
     for peer in status.peers.iter().filter(|peer| is_recorded && !is_offline(peer)) {
-        found.extend(connection(status, peer, causes.of_peer(peer)));
+        found.extend(connection(status, peer));
         for volume in peer.volumes.iter().filter(|it| !is_multi_copy || it.replication > ConnectionState::Connected) {
             match causes::stalled(status, peer, volume) {
                 Some(stalled) => found.push(stalled),
@@ -104,7 +98,7 @@ fn reconnect_command(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> S
 }
 
 /// Explains why application I/O is suspended.
-fn suspended(status: &ResourceStatus, is_multi_copy: bool) -> Vec<Explanation> {
+fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
     let name = &status.name;
     let mut found = Vec::new();
     if status.suspended.user {
@@ -122,7 +116,7 @@ fn suspended(status: &ResourceStatus, is_multi_copy: bool) -> Vec<Explanation> {
             restore_data_command(status),
         ));
     }
-    if is_multi_copy {
+    if status.is_multi_copy {
         // The status of the copies explains why replies are held.
     } else if status.suspended.fencing && status.is_granted {
         found.push(explanation(

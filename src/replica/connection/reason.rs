@@ -30,6 +30,10 @@ impl DisconnectReason {
         Self::new(DisconnectCause::LeftBehind(fault), fault.own_text())
     }
 
+    pub(crate) fn by_operator() -> Self {
+        Self::new(DisconnectCause::Operator, "disconnected by the operator")
+    }
+
     pub(crate) fn cause(&self) -> DisconnectCause {
         self.cause
     }

@@ -4,6 +4,7 @@
 //! drbdadm. New addresses can reverse that. The owner permits the swap only for a volume that this node last attached
 //! under the other id, so a disk that belongs to the peer is still refused.
 
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::flags::PeerFlags;
 use shimai_metadata::layout::Format;
@@ -69,5 +70,5 @@ pub(crate) fn refusal(configured: NodeId, found: NodeId) -> Refusal {
          node ids were changed. If it is this node's disk, write `node-id {found};` for this host and `node-id \
          {configured};` for its peer, then run down and up"
     );
-    Refusal::configuration(ConfigurationRefusal::NoMetadata, message)
+    Refusal::configuration(ConfigurationRefusal::NoMetadata, message).caused_by(DetachCause::WrongNodeId)
 }

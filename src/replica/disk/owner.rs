@@ -13,6 +13,7 @@
 //!
 //! `attach --force` accepts any label.
 
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_generation::Tuple;
 use shimai_metadata::METADATA_BLOCK_BYTES;
@@ -121,7 +122,8 @@ impl Store {
         let path = path.unwrap_or_default();
         ownership.is_confirmed = true;
         let refuse = |message: String, next: String| {
-            Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message).next(next))
+            let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message);
+            Err(refusal.caused_by(DetachCause::WrongOwner).next(next))
         };
         match verdict {
             Verdict::Unlabelled | Verdict::Accepted => {}

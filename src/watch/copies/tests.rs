@@ -1,14 +1,12 @@
 //! Tests of the texts and metrics about copies.
 
 use shimai_control::status::{ResourceStatus, samples};
-use shimai_control::vitals::Vitals;
 use shimai_model::state::{DiskState, Role};
 
 use super::*;
-use crate::check::{Check, CheckScope, failure_reason};
-use crate::metrics::render_with;
+use crate::check::{Check, CheckScope, evaluate};
+use crate::metrics::render;
 use crate::view::NodeView;
-use crate::{Report, ResourceReport};
 
 /// Two synchronous copies, an asynchronous one, and a diskless host.
 fn healthy() -> CopyStatus {
@@ -62,8 +60,9 @@ fn force_warns_only_outside_the_in_sync_set_and_gives_the_lag() {
 
 #[test]
 fn metrics_count_only_hosts_with_a_disk() {
-    let view = NodeView { copies: [("r".into(), healthy())].into(), ..NodeView::default() };
-    let text = render_with(&view);
+    let status = ResourceStatus { name: "r".into(), copies: Some(healthy()), ..samples::pair() };
+    let view = NodeView { resources: vec![status], ..NodeView::default() };
+    let text = render(&view);
     for line in [
         "shimai_copies_listed{name=\"r\"} 3",
         "shimai_copies_in_sync{name=\"r\"} 2",
@@ -72,17 +71,17 @@ fn metrics_count_only_hosts_with_a_disk() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line}: {text}");
     }
-    assert!(!text.contains("client"), "{text}");
+    assert!(!text.contains("copy=\"client\""), "{text}");
 }
 
 #[test]
 fn only_other_copy_is_healthy_if_it_is_asynchronous() {
-    let mut status = samples::pair();
+    let mut status = ResourceStatus { is_multi_copy: true, ..samples::pair() };
     (status.role, status.is_granted, status.volumes[0].disk) = (Role::Secondary, true, DiskState::Outdated);
     (status.peers[0].role, status.peers[0].protocol) = (Role::Primary, Some('A'));
     let check = |status: &ResourceStatus| {
-        let resources = vec![ResourceReport { status: status.clone(), vitals: Vitals::default() }];
-        failure_reason(&Report { resources, ..Report::default() }, Check::Replica, CheckScope::default())
+        let resources = vec![status.clone()];
+        evaluate(&NodeView { resources, ..NodeView::default() }, Check::Replica, CheckScope::default())
     };
     assert_eq!(check(&status), None);
     status.peers[0].protocol = Some('C');

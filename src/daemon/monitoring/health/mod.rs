@@ -222,8 +222,7 @@ async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<Finding>>)
     let warnings = match of_cluster {
         Some(warnings) => warnings,
         None => {
-            let of_manager =
-                view.report.cluster.as_ref().map(|cluster| health::of_overview(cluster, &view.report.node));
+            let of_manager = view.cluster.as_ref().map(|cluster| health::of_overview(cluster, &view.node));
             [of_manager.unwrap_or_default(), local_warnings(node, false).await].concat()
         }
     };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shimai_cluster::state::storage::{StorageCondition, StorageEvent, StorageProblem};
 use shimai_cluster::state::timeline::StorageKind as Kind;
 use shimai_cluster::status::Timestamp;
-use shimai_control::causes::{Causes, DisconnectCause};
+use shimai_control::causes::DisconnectCause;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_control::copies::VerifyStatus;
 use shimai_control::split_brain::size;
@@ -72,7 +72,6 @@ impl SyncActivity {
 /// Collects the changes of one observation.
 struct ChangeCollector<'a> {
     status: &'a ResourceStatus,
-    causes: &'a Causes,
     peer: &'a str,
     at: Timestamp,
     found: Vec<StorageChange>,
@@ -96,12 +95,12 @@ impl ChangeCollector<'_> {
 impl Tracker {
     /// The events between the previous observation and this one.
     pub(super) fn observe(&mut self, observation: &Observation, at: Timestamp) -> Vec<StorageChange> {
-        let Observation { status, causes, volumes } = observation;
-        let mut changes = ChangeCollector { status, causes, peer: "", at, found: Vec::new() };
+        let Observation { status, volumes } = observation;
+        let mut changes = ChangeCollector { status, peer: "", at, found: Vec::new() };
         self.connected_peers.retain(|name| status.peers.iter().any(|peer| peer.name == *name));
         for peer in &status.peers {
             changes.peer = &peer.name;
-            self.observe_link(observation, peer, &mut changes);
+            self.observe_link(status, peer, &mut changes);
         }
         for (volume, observed) in status.volumes.iter().zip(volumes) {
             let subject = format!("{}/{}", status.name, volume.number);
@@ -126,12 +125,7 @@ impl Tracker {
         self.volumes.values().filter_map(|volume| volume.checksums.findings()).collect()
     }
 
-    fn observe_link(
-        &mut self,
-        Observation { status, volumes, .. }: &Observation,
-        peer: &PeerStatus,
-        changes: &mut ChangeCollector<'_>,
-    ) {
+    fn observe_link(&mut self, status: &ResourceStatus, peer: &PeerStatus, changes: &mut ChangeCollector<'_>) {
         let was_connected = self.connected_peers.remove(&peer.name);
         // An attach repeats the handshake on a connection that stays up.
         let is_connected = peer.connection >= C::Connected || (was_connected && peer.is_connected());
@@ -144,15 +138,14 @@ impl Tracker {
                     if status.peers.len() > 1 { [peer.name.as_str(), reason].join(": ") } else { reason.to_owned() };
                 changes.add(Kind::LinkLost, &status.name, &detail);
                 // The timeline keeps only the first report of a lost link, which may be the peer's. A silent peer sends none.
-                if matches!(changes.causes.of_peer(peer), Some(DisconnectCause::PeerLeftBehind(fault)) if fault != CopyFault::LinkSilent)
-                {
+                if matches!(peer.cause, DisconnectCause::PeerLeftBehind(fault) if fault != CopyFault::LinkSilent) {
                     let event = StorageEvent::new(Kind::CopyLeftBehind, changes.at, &status.name, &peer.name, reason);
                     changes.found.push(StorageChange { event, peer: peer.name.clone(), is_left_to_peer: false });
                 }
             }
             _ => {}
         }
-        let is_split_brain = volumes.iter().any(|volume| volume.is_split_brain);
+        let is_split_brain = status.is_split_brain();
         if !std::mem::replace(&mut self.is_split_brain, is_split_brain) && is_split_brain {
             changes.add(Kind::SplitBrain, &status.name, &peer.name);
         }
@@ -221,7 +214,7 @@ impl TrackedVolume {
         }
         // Under multi-copy rules, an asynchronous copy ends its resync as Outdated, and the source may be diskless.
         let is_current = |disk| disk == DiskState::UpToDate;
-        let is_complete = changes.causes.is_multi_copy
+        let is_complete = changes.status.is_multi_copy
             && link.out_of_sync_kib == 0
             && ![volume.disk, link.peer_disk].contains(&DiskState::Inconsistent);
         let is_in_sync =
@@ -276,21 +269,19 @@ fn link_of<'a>(status: &'a ResourceStatus, volume: &VolumeStatus) -> Option<&'a 
 }
 
 /// The current problems of a resource.
-pub(super) fn condition(Observation { status, volumes, .. }: &Observation) -> StorageCondition {
+pub(super) fn condition(Observation { status, volumes }: &Observation) -> StorageCondition {
     let peer = status.peers.iter().find(|peer| peer.connection < C::Connected).or(status.main_peer());
     let is_asynchronous = volumes.iter().any(|volume| volume.is_asynchronous);
     let mut problems = Vec::new();
-    if volumes.iter().any(|volume| volume.is_split_brain) {
+    if status.is_split_brain() {
         problems.push(StorageProblem::SplitBrain);
     } else if peer.is_some_and(|peer| peer.connection < C::Connected) {
         problems.push(StorageProblem::Disconnected);
     }
     for peer in status.peers.iter().filter(|peer| peer.connection < C::Connected) {
-        let reason = CopyFault::all()
-            .map(CopyFault::text)
-            .find(|text| peer.reason.as_deref().is_some_and(|it| it.starts_with(*text)))
-            .map(str::to_owned);
-        problems.extend(reason.map(|reason| StorageProblem::LeftBehind { peer: peer.name.clone(), reason }));
+        if let DisconnectCause::PeerLeftBehind(fault) = peer.cause {
+            problems.push(StorageProblem::LeftBehind { peer: peer.name.clone(), reason: fault.text().to_owned() });
+        }
     }
     problems
         .extend(volumes.iter().filter_map(|it| it.lost_file.clone()).map(|reason| StorageProblem::FileLost { reason }));
@@ -321,7 +312,7 @@ mod tests {
         (status.volumes[0].disk, status.peers[0].connection) = (disk, replication);
         let link = &mut status.peers[0].volumes[0];
         (link.replication, link.peer_disk) = (replication, peer_disk);
-        Observation { status, causes: Causes::default(), volumes: vec![ObservedVolume::default()] }
+        Observation { status, volumes: vec![ObservedVolume::default()] }
     }
 
     fn healthy() -> Observation {
@@ -381,7 +372,7 @@ mod tests {
     #[test]
     fn split_brain_and_resize_are_events_and_an_unknown_size_is_none() {
         let mut split = observation(D::UpToDate, C::StandAlone, D::Unknown);
-        split.volumes[0].is_split_brain = true;
+        split.status.volumes[0].is_split_brain = true;
         assert_eq!(events(&[split.clone(), split.clone()]), [Kind::LinkLost, Kind::SplitBrain]);
         assert_eq!(condition(&split).problems, [StorageProblem::SplitBrain]);
         let sized = |sectors| {
@@ -400,7 +391,7 @@ mod tests {
             observation(D::UpToDate, C::Connected, D::Outdated),
         ];
         assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncInterrupted], "a pair ends as UpToDate");
-        states.iter_mut().for_each(|state| state.causes.is_multi_copy = true);
+        states.iter_mut().for_each(|state| state.status.is_multi_copy = true);
         assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncFinished]);
     }
 }

@@ -44,8 +44,8 @@ pub(super) async fn end(node: &Node, name: &str) -> Result<(), RequestError> {
 
 /// Whether the disks of a running resource have the mark.
 pub(super) async fn is_marked(node: &Node, name: &str) -> Result<bool, RequestError> {
-    let inspection = node.require(name)?.inspect().await.map_err(|_| RequestError::Interrupted)?;
-    Ok(inspection.causes.has_unfinished_restore)
+    let status = node.require(name)?.status().await.map_err(|_| RequestError::Interrupted)?;
+    Ok(status.has_unfinished_restore)
 }
 
 /// Writes the file durably, or removes it if `backup` is `None`.

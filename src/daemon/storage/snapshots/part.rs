@@ -84,8 +84,8 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
         .await;
     commit(&task.manager, |edit| catalog::record_part(edit, &task.volume, disk, &outcome)).await;
     // The part has the bad blocks of the volume, which the health should show before the first scrub.
-    let found = task.running.inspect().await.map(|it| it.checksums).unwrap_or_default();
-    let bad = found.iter().flat_map(|it| &it.bad_offsets).filter(|offset| **offset < task.bytes);
+    let Ok(status) = task.running.detailed_status().await else { return };
+    let bad = status.checksums().flat_map(|it| &it.bad_offsets).filter(|offset| **offset < task.bytes);
     let bad: Vec<u64> = bad.map(|offset| offset / BLOCK_BYTES).collect();
     if !bad.is_empty() {
         let _ = spawn_blocking(move || super::healing::heal(&node, &task.disk, &bad)).await;
@@ -259,7 +259,7 @@ impl PartTask {
     }
 
     async fn has_table(&self) -> Result<bool, SnapshotError> {
-        Ok(!self.running.inspect().await.map_err(|_| SnapshotError::NotRunning)?.checksums.is_empty())
+        Ok(self.running.detailed_status().await.map_err(|_| SnapshotError::NotRunning)?.has_checksums())
     }
 
     async fn choose_parent(&self, node: &Arc<Node>) -> Result<Option<Parent>, SnapshotError> {

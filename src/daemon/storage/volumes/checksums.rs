@@ -88,10 +88,10 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
     let volume = state.catalog().volumes.get(&task.name).filter(|it| it.has_checksums() && it.operation.is_none());
     let copy = volume.and_then(|volume| volume.copies.get(task.node.name()));
     let (Some(volume), Some(copy), Some(running)) = (volume, copy, task.node.find(&task.name)) else { return Ok(()) };
-    let reply = timeout(INSPECTION_TIMEOUT, running.inspect()).await.map_err(|_| Unfinished::Waiting)?;
-    let Ok(found) = reply else { return Ok(()) };
-    let is_attached = found.status.volumes.iter().any(|it| it.disk > DiskState::Failed);
-    if !is_attached || !found.checksums.is_empty() || !volume.may_run_on(task.node.name()) {
+    let reply = timeout(INSPECTION_TIMEOUT, running.detailed_status()).await.map_err(|_| Unfinished::Waiting)?;
+    let Ok(status) = reply else { return Ok(()) };
+    let is_attached = status.volumes.iter().any(|it| it.disk > DiskState::Failed);
+    if !is_attached || status.has_checksums() || !volume.may_run_on(task.node.name()) {
         return Ok(());
     }
     if volume.has_automatic_checksum_disk() && copy.disk.pool.is_none() {
@@ -110,7 +110,7 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
 /// Waits until the replica has started a table in the file that it allocates. It has just got its options, and so tries that again.
 async fn await_automatic_table(running: &RunningResource, task: &VolumeTask) -> Result<(), Unfinished> {
     let started = async {
-        while running.inspect().await.is_ok_and(|found| found.checksums.is_empty()) {
+        while running.detailed_status().await.is_ok_and(|status| !status.has_checksums()) {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -100,11 +100,11 @@ impl Reader {
     /// Returns false if the copy is not running and UpToDate, or the result is no longer needed.
     async fn read(&self) -> Result<bool, VolumeError> {
         let Some(running) = self.node.find(&self.name) else { return Ok(false) };
-        let Ok(found) = running.inspect().await else { return Ok(false) };
-        if found.status.volumes.iter().any(|it| it.disk != DiskState::UpToDate) {
+        let Ok(status) = running.detailed_status().await else { return Ok(false) };
+        if status.volumes.iter().any(|it| it.disk != DiskState::UpToDate) {
             return Ok(false);
         }
-        if !found.checksums.is_empty() {
+        if status.has_checksums() {
             running.request_difference(0, DifferenceRequest::Scrub).await?;
             return Ok(true);
         }

@@ -90,11 +90,11 @@ async fn route(server: &HttpServer, client: Client, head: &Parts) -> Result<Resp
     }
     match path {
         "/metrics" => {
-            let text = metrics::render_with(&health::whole_view(&server.node).await);
+            let text = metrics::render(&health::whole_view(&server.node).await);
             Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
         }
         "/storage" => Ok(json(&storage_status::local_view_with_space(&server.node).await)),
-        "/copies" => Ok(json(&report(&server.node, REPORT_CACHE_TIME).await.copies)),
+        "/copies" => Ok(json(&report(&server.node, REPORT_CACHE_TIME).await.copies())),
         "/report" => Ok(json(&health::report(&server.node).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));

@@ -39,21 +39,21 @@ pub(super) fn add_consequences(advice: &mut String) {
 }
 
 /// The advice for the volume `target` of the resource `name`, which has no disk.
-pub(super) fn remedy_for_attach(name: &str, target: &str, cause: Option<DetachCause>) -> String {
+pub(super) fn remedy_for_attach(name: &str, target: &str, cause: DetachCause) -> String {
     match cause {
-        Some(DetachCause::Grown) => format!("shimai check-resize {target} && shimai attach {target}"),
-        Some(DetachCause::Faulty) => {
+        DetachCause::Grown => format!("shimai check-resize {target} && shimai attach {target}"),
+        DetachCause::Faulty => {
             format!("shimai attach {target}    (when the disk works again; check the kernel log, or replace the disk)")
         }
-        Some(DetachCause::WrongNodeId) => {
+        DetachCause::WrongNodeId => {
             format!("shimai down {name} && shimai up {name}    (after correcting node-id or the disk's path)")
         }
-        Some(DetachCause::WrongOwner) => format!("shimai attach {target}    (after correcting the disk's path)"),
-        Some(DetachCause::RefusedByHandshake) => format!(
+        DetachCause::WrongOwner => format!("shimai attach {target}    (after correcting the disk's path)"),
+        DetachCause::RefusedByHandshake => format!(
             "shimai attach {target}    (after checking that this is the right disk; to refill it from the peer, first: shimai \
              create-md --force {target})"
         ),
-        Some(DetachCause::Other) | None => {
+        DetachCause::NoMetadata | DetachCause::IoError | DetachCause::Operator | DetachCause::Other => {
             format!("shimai attach {target}    (for a new disk, first: shimai create-md {target})")
         }
     }
@@ -144,7 +144,9 @@ mod tests {
         let advice = |own: Value| explain(&status(&own, &json!({}))).remove(0).command.unwrap();
         let blank = advice(json!({"disk": "Inconsistent"}));
         assert!(blank.contains("discards all data") && blank.contains("skips the first sync"), "{blank}");
-        let refused = advice(json!({"disk": "Diskless", "reason": "attach refused by the handshake: unrelated data"}));
+        let mut refused = status(&json!({"disk": "Diskless"}), &json!({}));
+        refused.volumes[0].cause = DetachCause::RefusedByHandshake;
+        let refused = explain(&refused).remove(0).command.unwrap();
         assert!(refused.contains("a full resync then overwrites its data"), "{refused}");
         let mut harmless = "shimai primary data".to_owned();
         add_consequences(&mut harmless);

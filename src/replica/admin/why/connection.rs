@@ -8,19 +8,15 @@ use shimai_model::state::ConnectionState;
 use super::{Explanation, explanation};
 
 /// Explains the connection to a peer if it is not established.
-pub(super) fn connection(
-    status: &ResourceStatus,
-    peer: &PeerStatus,
-    cause: Option<DisconnectCause>,
-) -> Option<Explanation> {
-    if let Some(found) = left_behind(status, peer, cause) {
+pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
+    if let Some(found) = left_behind(status, peer) {
         return Some(found);
     }
     let (name, other) = (&status.name, &peer.name);
     let because = peer.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if peer.connection != ConnectionState::StandAlone
         && peer.connection < ConnectionState::WfReportParams
-        && let Some((rule, command)) = explain_mismatch(name, cause)
+        && let Some((rule, command)) = explain_mismatch(name, peer.cause)
     {
         // The connection is retried forever and fails the same way each time.
         return Some(explanation(
@@ -30,7 +26,7 @@ pub(super) fn connection(
         ));
     }
     match peer.connection {
-        ConnectionState::StandAlone => Some(stand_alone(status, peer, cause)),
+        ConnectionState::StandAlone => Some(stand_alone(status, peer)),
         ConnectionState::Disconnecting | ConnectionState::TearDown => Some(explanation(
             format!("the connection to {other} is being closed{because}"),
             "a closed connection is cleaned up before the next attempt",
@@ -69,9 +65,10 @@ pub(super) fn connection(
 }
 
 /// Explains a connection that the Primary has closed because of a hung or slow copy, on either node.
-fn left_behind(status: &ResourceStatus, peer: &PeerStatus, cause: Option<DisconnectCause>) -> Option<Explanation> {
+fn left_behind(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
     let is_connecting = peer.connection != ConnectionState::StandAlone && peer.connection < ConnectionState::Connected;
-    let (node, fault) = match cause.filter(|_| is_connecting)? {
+    let (node, fault) = match peer.cause {
+        _ if !is_connecting => return None,
         DisconnectCause::PeerLeftBehind(fault) => (&peer.name, fault),
         DisconnectCause::LeftBehind(fault) => (&status.node_name, fault),
         _ => return None,
@@ -109,8 +106,8 @@ fn join_numbers(numbers: &[u16]) -> String {
 }
 
 /// The rule and remedy for a mismatch in authentication, options or protocol version.
-fn explain_mismatch(name: &str, cause: Option<DisconnectCause>) -> Option<(&'static str, String)> {
-    match cause? {
+fn explain_mismatch(name: &str, cause: DisconnectCause) -> Option<(&'static str, String)> {
+    match cause {
         DisconnectCause::Authentication => Some((
             "both nodes must have the same shared-secret and cram-hmac-alg",
             format!(
@@ -130,13 +127,13 @@ fn explain_mismatch(name: &str, cause: Option<DisconnectCause>) -> Option<(&'sta
 }
 
 /// Explains a StandAlone connection.
-fn stand_alone(status: &ResourceStatus, peer: &PeerStatus, cause: Option<DisconnectCause>) -> Explanation {
+fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     let (name, other) = (&status.name, &peer.name);
     let demote = if status.is_granted { "resource restart" } else { "secondary" };
     let reason = peer.reason.as_deref().unwrap_or("no connection was requested, or it was closed with disconnect");
     let fact = format!("not connected to {other}, and not trying to connect: {reason}");
-    let (rule, command) = match cause {
-        Some(DisconnectCause::LoserInUse) => (
+    let (rule, command) = match peer.cause {
+        DisconnectCause::LoserInUse => (
             "after-sb-… discards this node's changes regardless of --discard-my-data, but data is never replaced \
              while applications use it",
             format!(
@@ -144,7 +141,7 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus, cause: Option<Disconn
                  instead, set after-sb-… to disconnect on both first)"
             ),
         ),
-        Some(DisconnectCause::SplitBrain) => (
+        DisconnectCause::SplitBrain => (
             "both nodes wrote while disconnected, and no automatic policy (after-sb-…) chooses whose changes to \
              discard",
             format!(
@@ -153,12 +150,12 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus, cause: Option<Disconn
                  --keep NODE {name})"
             ),
         ),
-        Some(DisconnectCause::UnrelatedData) => (
+        DisconnectCause::UnrelatedData => (
             "disks with unrelated generations are never resynced automatically, because one of them may be the \
              wrong disk",
             format!("shimai create-md --force {name}    (on the node whose data is discarded, after down; then up)"),
         ),
-        Some(DisconnectCause::SourceInconsistent) => (
+        DisconnectCause::SourceInconsistent => (
             "both disks are Inconsistent, and an Inconsistent disk cannot be a resync source until an operator \
              forces it",
             format!(
@@ -166,26 +163,26 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus, cause: Option<Disconn
                  on both: shimai connect {name})"
             ),
         ),
-        Some(DisconnectCause::TwoPrimaries) => (
+        DisconnectCause::TwoPrimaries => (
             "two Primaries do not connect without allow-two-primaries",
             format!(
                 "shimai {demote} {name}    (on the node that should not serve; then on both: shimai connect {name})"
             ),
         ),
-        Some(DisconnectCause::PrimaryBlocksResync) => (
+        DisconnectCause::PrimaryBlocksResync => (
             "a Primary's data is never overwritten, so this resync cannot start while the node is Primary",
             format!("shimai {demote} {name}    (on the Primary; then on both: shimai connect {name})"),
         ),
-        Some(DisconnectCause::OtherGeneration) => (
+        DisconnectCause::OtherGeneration => (
             "a diskless Primary accepts only the generation that its applications have seen, because another may \
              contain other writes",
             format!("shimai {demote} {name} && shimai connect {name}"),
         ),
-        Some(DisconnectCause::PeerTooSmall) => (
+        DisconnectCause::PeerTooSmall => (
             "a peer whose disk is smaller than the volume is refused, because the end of the data would have no copy",
             format!("shimai connect {name}    (after giving {other} a larger disk)"),
         ),
-        _ => explain_mismatch(name, cause).unwrap_or_else(|| {
+        _ => explain_mismatch(name, peer.cause).unwrap_or_else(|| {
             ("a StandAlone node does not connect until it is told to", format!("shimai connect {name}"))
         }),
     };

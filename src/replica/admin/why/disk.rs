@@ -1,6 +1,5 @@
 //! Explains the state of a local disk.
 
-use shimai_control::causes::DetachCause;
 use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use shimai_model::state::{ConnectionState, DiskState};
 
@@ -28,7 +27,6 @@ pub(super) fn restore_data_command(status: &ResourceStatus) -> String {
 pub(super) fn disk(
     status: &ResourceStatus,
     volume: &VolumeStatus,
-    cause: Option<DetachCause>,
     peer: Option<(&PeerStatus, &PeerVolumeStatus)>,
 ) -> Option<Explanation> {
     let (name, number) = (&status.name, volume.number);
@@ -43,7 +41,7 @@ pub(super) fn disk(
             ),
             "a diskless node uses the peer's disk; a disk with I/O errors is reattached automatically only if its \
              volume is managed, and a disk without metadata cannot be attached",
-            causes::remedy_for_attach(name, &target, cause),
+            causes::remedy_for_attach(name, &target, volume.cause),
         )),
         DiskState::Attaching => Some(explanation(
             format!("the metadata of volume {number} is being read"),

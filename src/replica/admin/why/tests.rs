@@ -36,7 +36,18 @@ const HELD: &str = "/peers/0/volumes/0/resync_suspended";
 /// Asserts that some explanation contains `fact` and suggests `command`.
 #[track_caller]
 fn case(changes: &[(&str, Value)], fact: &str, command: Option<&str>) {
-    let found = explain(&status(changes));
+    case_of(&status(changes), fact, command);
+}
+
+fn with_cause(changes: &[(&str, Value)], cause: DisconnectCause) -> ResourceStatus {
+    let mut status = status(changes);
+    status.peers[0].cause = cause;
+    status
+}
+
+#[track_caller]
+fn case_of(status: &ResourceStatus, fact: &str, command: Option<&str>) {
+    let found = explain(status);
     let is_expected = |explanation: &&Explanation| {
         explanation.fact.contains(fact)
             && command.is_none_or(|words| {
@@ -53,22 +64,22 @@ fn healthy_pair_has_no_explanations() {
 
 #[test]
 fn each_disconnect_reason_suggests_its_own_command() {
-    let alone = |reason: &str, command: &str| {
-        let changes = [(LINK, json!("StandAlone")), (REASON, json!(reason)), (PEER_ROLE, json!("Unknown"))];
-        case(&changes, reason, Some(command));
+    let alone = |cause, command: &str| {
+        let changes = [(LINK, json!("StandAlone")), (REASON, json!("the reason")), (PEER_ROLE, json!("Unknown"))];
+        case_of(&with_cause(&changes, cause), "the reason", Some(command));
     };
-    alone("split brain, and no policy decides", "connect --discard-my-data data");
-    alone(&shimai_generation::RefuseReason::LoserInUse.to_string(), "secondary data && shimai connect");
-    alone("unrelated data", "create-md --force data");
-    alone("State change failed: (-1) Multiple primaries not allowed by config", "secondary data");
-    alone("I shall become SyncSource, but I am inconsistent!", "secondary data && shimai primary --force data");
-    alone("I shall become SyncTarget, but I am primary!", "secondary data");
-    alone("both sides have to support at least protocol 101 and feature flags 0x4", "secondary data");
-    alone("Can only connect to data with current UUID=0000000000001000", "secondary data");
-    alone("authentication failed", "adjust data");
-    alone("options differ: protocol", "adjust data");
-    alone("no common version", "connect data");
-    alone("the peer's disk is smaller", "connect data");
+    alone(DisconnectCause::SplitBrain, "connect --discard-my-data data");
+    alone(DisconnectCause::LoserInUse, "secondary data && shimai connect");
+    alone(DisconnectCause::UnrelatedData, "create-md --force data");
+    alone(DisconnectCause::TwoPrimaries, "secondary data");
+    alone(DisconnectCause::SourceInconsistent, "secondary data && shimai primary --force data");
+    alone(DisconnectCause::PrimaryBlocksResync, "secondary data");
+    alone(DisconnectCause::OtherGeneration, "secondary data");
+    alone(DisconnectCause::Authentication, "adjust data");
+    alone(DisconnectCause::OptionMismatch, "adjust data");
+    alone(DisconnectCause::ProtocolVersion, "connect data");
+    alone(DisconnectCause::PeerTooSmall, "connect data");
+    alone(DisconnectCause::Operator, "connect data");
     case(&[(LINK, json!("StandAlone"))], "not trying to connect", Some("connect data"));
     case(&[(LINK, json!("WFConnection"))], "does not answer", Some("up data"));
     case(&[(LINK, json!("NetworkFailure"))], "lost (NetworkFailure)", Some("wait-connect data"));
@@ -140,8 +151,9 @@ fn diskless_explanation_includes_the_detach_reason() {
 #[test]
 fn repeating_handshake_failure_is_explained_while_reconnecting() {
     let reason = (REASON, json!("expected AuthResponse payload of wrong size: is cram-hmac-alg the same?"));
-    case(&[(LINK, json!("WFConnection")), reason.clone()], "cram-hmac-alg", Some("adjust data"));
-    case(&[(LINK, json!("Unconnected")), reason], "is reachable, but the connection is dropped", Some("adjust data"));
+    let status = |link: &str| with_cause(&[(LINK, json!(link)), reason.clone()], DisconnectCause::Authentication);
+    case_of(&status("WFConnection"), "cram-hmac-alg", Some("adjust data"));
+    case_of(&status("Unconnected"), "is reachable, but the connection is dropped", Some("adjust data"));
 }
 
 #[test]
@@ -209,10 +221,8 @@ fn multi_copy_resource_has_no_link_to_explain_without_a_record_or_to_an_offline_
     let status = status(&[(LINK, json!("WFConnection")), (ROLE, json!("Secondary")), (DISK, json!("Inconsistent"))]);
     let facts = |copies: Value| -> Vec<String> {
         let copies = serde_json::from_value(json!({ "copies": copies })).unwrap();
-        explain_with_causes(&status, &Causes::of_released(&status), Some(&copies))
-            .into_iter()
-            .map(|it| it.fact)
-            .collect()
+        let status = ResourceStatus { is_multi_copy: true, copies: Some(copies), ..status.clone() };
+        explain(&status).into_iter().map(|it| it.fact).collect()
     };
     assert_eq!(facts(json!([{"node": "bravo"}])), ["bravo does not answer"]);
     assert_eq!(facts(json!([{"node": "bravo", "is-offline": true}])), [""; 0]);
@@ -221,11 +231,8 @@ fn multi_copy_resource_has_no_link_to_explain_without_a_record_or_to_an_offline_
 
 #[test]
 fn reported_cause_decides_the_advice_whatever_the_reason_says() {
-    let status = status(&[(LINK, json!("StandAlone")), (REASON, json!("split-db is Primary and in use"))]);
-    let advice = |cause| {
-        let causes = Causes { peers: [("bravo".to_owned(), cause)].into(), ..Causes::default() };
-        explain_with_causes(&status, &causes, None).remove(0).command.unwrap()
-    };
+    let changes = [(LINK, json!("StandAlone")), (REASON, json!("split-db is Primary and in use"))];
+    let advice = |cause| explain(&with_cause(&changes, cause)).remove(0).command.unwrap();
     assert_eq!(advice(DisconnectCause::Other), "shimai connect data");
     assert!(advice(DisconnectCause::Authentication).starts_with("shimai adjust data"));
 }

@@ -23,6 +23,7 @@ mod size;
 use bytes::Bytes;
 use shimai_bitmap::Bitmap;
 use shimai_checksums::Anchor;
+use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::activity_record::{Replay, replay};
@@ -185,8 +186,10 @@ impl Backing {
         stage: Stage,
         result: Result<Bytes, DiskError>,
     ) -> Outcome {
-        let bytes =
-            result.map_err(|error| Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, error.to_string()));
+        let bytes = result.map_err(|error| {
+            Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, error.to_string())
+                .caused_by(DetachCause::IoError)
+        });
         let outcome = bytes.and_then(|bytes| match stage {
             Stage::FindingSuperblock(search) => {
                 self.on_superblock_read(cx, command, search, &bytes).map(|()| Outcome::Continue)
@@ -479,5 +482,9 @@ fn invalid_superblock(error: &SuperblockError, resource: &str) -> Refusal {
     }
     let refusal = Refusal::configuration(ConfigurationRefusal::NoMetadata, error.to_string());
     // Suggest `create-md` only if there is no metadata: it would destroy existing metadata.
-    if error.is_absence() { refusal.next(format!("create-md {resource}")) } else { refusal }
+    if error.is_absence() {
+        refusal.caused_by(DetachCause::NoMetadata).next(format!("create-md {resource}"))
+    } else {
+        refusal
+    }
 }

@@ -15,6 +15,7 @@ use super::managed_invalidate::AFTER_RECONNECT;
 use crate::Resource;
 use crate::action::LogLevel;
 use crate::admin::refusal::Refusal;
+use crate::connection::reason::DisconnectReason;
 use crate::disk::metadata_writer::Then;
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::peer::Peer;
@@ -181,7 +182,7 @@ impl Resource {
                     link.set_peer_outdated(mode == DisconnectMode::OutdatesPeer);
                 }
                 self.end_link(peer, ConnectionState::Disconnecting);
-                self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
+                self.peers[peer].connection.set_reason(Some(DisconnectReason::by_operator()));
                 if mode == DisconnectMode::OutdatesLocal {
                     self.outdate_local_disks();
                 }

@@ -19,7 +19,9 @@ fn map_has_the_regions_that_any_copy_lacks() {
         lab.drop_copy(2);
         lab.write(10, 1);
         lab.call(0, |resource, now, _| {
-            let map = resource.vitals(now).volumes.remove(0).map;
+            let mut status = resource.status(now);
+            resource.add_details(&mut status, now);
+            let map = &status.volumes[0].map;
             assert_eq!((map[0], map[5], map[10]), (100, 0, 100));
         });
     }

@@ -1,32 +1,12 @@
 //! Why a peer is disconnected or a disk is detached, as types from which advice follows.
 //!
-//! The released status has only sentences for these, and cannot grow. `released` converts them.
-
-mod released;
-
-use std::collections::BTreeMap;
+//! Release 0.5.0 cannot decode a report with a cause that it does not know, so such a cause is sent as `other`.
 
 use serde::{Deserialize, Serialize};
 use shimai_model::copies::CopyFault;
 
-pub use self::released::warning_code;
-
-/// The rules of a resource, and the causes behind the reasons in its status.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "kebab-case")]
-pub struct Causes {
-    pub is_multi_copy: bool,
-    /// Whether the disks of a pair have the mark of a restore that has not finished.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_unfinished_restore: bool,
-    /// By the name of the peer.
-    pub peers: BTreeMap<String, DisconnectCause>,
-    /// By volume number.
-    pub disks: BTreeMap<u16, DetachCause>,
-}
-
 /// Why a connection has ended, or does not come up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DisconnectCause {
     /// This Primary continues without the peer's copy.
@@ -47,12 +27,16 @@ pub enum DisconnectCause {
     OptionMismatch,
     ProtocolVersion,
     PeerTooSmall,
+    /// An operator has asked for it.
+    #[serde(rename(serialize = "other"))]
+    Operator,
     /// A cause that has no advice of its own.
+    #[default]
     Other,
 }
 
 /// Why a volume has no disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DetachCause {
     /// The disk is hung or slow.
@@ -63,6 +47,16 @@ pub enum DetachCause {
     /// The disk belongs to another volume.
     WrongOwner,
     RefusedByHandshake,
+    /// The disk has no metadata, so new metadata would destroy none.
+    #[serde(rename(serialize = "other"))]
+    NoMetadata,
+    /// The attach has failed with the I/O error that the reason quotes.
+    #[serde(rename(serialize = "other"))]
+    IoError,
+    /// An operator has asked for it.
+    #[serde(rename(serialize = "other"))]
+    Operator,
     /// A cause that has no advice of its own.
+    #[default]
     Other,
 }
