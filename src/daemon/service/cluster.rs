@@ -18,7 +18,7 @@ use shimai_cluster::state::MemberKind;
 use shimai_cluster::state::timeouts::Timeouts;
 use shimai_control::{Request, Response};
 use shimai_io::interfaces;
-use shimai_manager::joining::{self, AdmissionError, JoinError, JoinIntent, JoinToken, NewMember};
+use shimai_manager::joining::{self, JoinError, JoinIntent, JoinToken, NewMember};
 use shimai_manager::{AdminReply, Manager, Progress};
 use shimai_model::Error;
 use shimai_model::advice::Advice;
@@ -522,8 +522,7 @@ fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> Error {
     let next = match error {
         JoinError::Member { .. } => Some("cluster status".to_owned()),
         JoinError::NoAddress(_) => Some(format!("{arguments} --address IP")),
-        // Only the text of a refusal reaches the joining node.
-        JoinError::Refused(why) if why.ends_with(&AdmissionError::Taken(node.name().into()).to_string()) => {
+        JoinError::NameTaken(_) => {
             Some(format!("cluster token {}    (on a member, if this machine replaces that node)", node.name()))
         }
         JoinError::Refused(_) => {

@@ -188,7 +188,10 @@ impl Inner {
             Err(failure) if failure.may_pass() || self.has_admitted(join_request) => {
                 StepReply::Undecided { obstacle: failure.to_string() }
             }
-            Err(failure) => StepReply::Refused { refusal: failure.to_string() },
+            Err(failure) => StepReply::Refused {
+                refusal: failure.to_string(),
+                is_name_taken: matches!(failure, AdmissionError::Taken(_)),
+            },
         })
     }
 

@@ -43,6 +43,9 @@ pub(crate) enum StepReply {
     /// The node is no member, and the same request would be refused again.
     Refused {
         refusal: String,
+        /// Whether the reason is that a member has the node's name.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_name_taken: bool,
     },
     /// The node may be a member, or can become one with the same request.
     Undecided {
@@ -168,7 +171,7 @@ impl JoinIntent {
         Box::pin(async move {
             let (error, is_unfinished) = match self.perform_steps().await {
                 Ok(()) => return Ok(()),
-                Err(StepError::Refused(why)) => (JoinError::Refused(why), false),
+                Err(StepError::Refused(error)) => (error, false),
                 Err(StepError::Other(error)) => (error, self.may_be_admitted),
             };
             self.stored.has_failed = !is_unfinished;
@@ -192,11 +195,14 @@ impl JoinIntent {
             self.write()?;
             reply = self.request(JoinStep::Commit).await?;
         }
-        let no_certificate = || StepError::Refused("there is no certificate".into());
+        let no_certificate = || StepError::Refused(JoinError::Refused("there is no certificate".into()));
         let admitted = match reply {
             StepReply::Admitted(admitted) => admitted,
             StepReply::Certified { .. } => return Err(no_certificate()),
-            StepReply::Refused { refusal } => return Err(StepError::Refused(refusal)),
+            StepReply::Refused { refusal, is_name_taken } => {
+                let error = if is_name_taken { JoinError::NameTaken(refusal) } else { JoinError::Refused(refusal) };
+                return Err(StepError::Refused(error));
+            }
             StepReply::Undecided { obstacle } => return Err(JoinError::Refused(obstacle).into()),
         };
         let certificates = admitted.certificates.as_ref().ok_or_else(no_certificate)?;
@@ -221,7 +227,9 @@ impl JoinIntent {
         let client = PinnedVerifier::client(self.token.authority.clone())?;
         match send_to_any(&self.token.addresses, &client, "join", &request, &mut self.may_be_admitted).await {
             // A member refuses in this way after a timeout. Before the second step, it has committed nothing.
-            Err(JoinError::Refused(refusal)) if step == JoinStep::Certify => Ok(StepReply::Refused { refusal }),
+            Err(JoinError::Refused(refusal)) if step == JoinStep::Certify => {
+                Ok(StepReply::Refused { refusal, is_name_taken: false })
+            }
             result => result,
         }
     }
@@ -236,7 +244,7 @@ impl JoinIntent {
 /// Why the steps of an attempt have ended early.
 enum StepError {
     /// A member has refused the node for good.
-    Refused(String),
+    Refused(JoinError),
     Other(JoinError),
 }
 

@@ -99,6 +99,9 @@ pub enum JoinError {
     /// A member refused the request.
     #[error("the cluster refused this node: {0}")]
     Refused(String),
+    /// A member refused the request, because the node's name is that of a member.
+    #[error("the cluster refused this node: {0}")]
+    NameTaken(String),
 }
 
 /// The join request of a new node.
