@@ -4,10 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::overview::{Overview, VolumeLine};
 use shimai_io::clock;
 use shimai_model::Error;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::lookup::Object;
 use shimai_model::state::Role;
 use shimai_watch::view::NodeView;

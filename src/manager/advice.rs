@@ -6,8 +6,8 @@ use super::Manager;
 use super::panics::contain;
 use super::status::now;
 use shimai_cluster::catalog::advice::AdviceGate;
-use shimai_cluster::report::finding::{Finding, why_on};
 use shimai_model::advice::Advice;
+use shimai_model::finding::{Finding, why_on};
 
 impl Manager {
     /// Replaces the commands of findings that the cluster would refuse. It reviews only a few, and first those about `focus`.

@@ -15,7 +15,6 @@ use super::status::{has_recent_contact, now};
 use super::{Boxed, Manager};
 use shimai_cluster::agents::AgentName;
 use shimai_cluster::report::advice;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health;
 use shimai_cluster::report::health::{Health, ReplicaAdvice};
 use shimai_cluster::report::isolation::Isolation;
@@ -26,6 +25,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_io::watched::Watched;
 use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding};
 
 /// The number of warnings in one report for which the command that starts a copy is searched.
 const ADVICE_SEARCHES_MAX: usize = 4;

@@ -8,7 +8,6 @@ use super::Manager;
 use super::status::now;
 use parking_lot::Mutex;
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::scheduler::schedule;
@@ -16,6 +15,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::plan::Plan;
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_io::watched::Watched;
+use shimai_model::finding::Finding;
 
 /// How long a plan is reused at most, in case it depends on the time without saying so.
 const REUSE_SECONDS: u64 = 10;

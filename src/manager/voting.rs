@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{AdminReply, Manager};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::voting::{self, VotingChange};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::watched::Watched;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::lookup::Object;
 
 /// How long a command waits for its effect. It is below the 60 s after which `shimai` gives up.

@@ -9,6 +9,7 @@ pub mod destruction;
 pub mod encoding;
 mod error;
 pub mod error_kind;
+pub mod finding;
 pub mod generation_id;
 pub mod ids;
 pub mod interval;

@@ -3,8 +3,8 @@
 use serde::Serialize;
 use shimai_api::build;
 use shimai_api::view::{HealthProblem, HostActivity, LinkView, ProblemId, SyncProgress, TrafficView};
-use shimai_cluster::report::finding::Finding;
 use shimai_control::status::{PeerVolumeStatus, SyncStatus, Traffic};
+use shimai_model::finding::Finding;
 
 use super::view::NodeView;
 

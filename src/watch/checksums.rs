@@ -2,9 +2,9 @@
 
 use shimai_api::build;
 use shimai_api::view::ChecksumView;
-use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::checksums::ChecksumStatus;
 use shimai_model::advice::{Advice, StorageAction};
+use shimai_model::finding::{Code, Finding, why_on};
 
 /// The damage that was found in this node's part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
 use shimai_control::split_brain::size;
 use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding, why_on};
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
 pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {

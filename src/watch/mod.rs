@@ -30,7 +30,7 @@ pub mod why;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::report::finding::{Code, Finding};
+use shimai_model::finding::{Code, Finding};
 
 /// A cluster timeline event, rendered as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

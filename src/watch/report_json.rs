@@ -105,7 +105,7 @@ pub(crate) mod resources {
 /// The keys `findings` and `warnings`. The warnings repeat the findings without their codes, and are only written.
 pub(crate) mod findings {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
-    use shimai_cluster::report::finding::Finding;
+    use shimai_model::finding::Finding;
 
     #[derive(Serialize)]
     struct Warning<'a> {
@@ -143,9 +143,9 @@ pub(crate) mod findings {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use shimai_cluster::report::finding::Code;
     use shimai_control::causes::{DetachCause, DisconnectCause};
     use shimai_control::status::{Traffic, samples};
+    use shimai_model::finding::Code;
 
     use crate::view::NodeView;
 

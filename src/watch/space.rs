@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shimai_api::view::{FileSystemView, VolumeView};
-use shimai_cluster::report::finding::{Code, Finding};
+use shimai_model::finding::{Code, Finding};
 
 /// The used share of the bytes or inodes from which the health warns.
 const WARNING_PERCENT: u8 = 90;

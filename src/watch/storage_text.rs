@@ -5,9 +5,9 @@ use shimai_cluster::catalog::{
     Catalog, MountState, OldData, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back,
     disks_of_former_hosts, format_size, is_online,
 };
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_model::advice::{Advice, StorageAction};
+use shimai_model::finding::{Code, Finding};
 use shimai_model::shell;
 
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.

@@ -11,12 +11,12 @@ use shimai_cluster::catalog::{
     self, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId, Snapshot,
     SnapshotState, Volume, VolumeCopy,
 };
-use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_control::copies::CopyStatus;
 use shimai_model::Error;
+use shimai_model::finding::Finding;
 use shimai_model::ids::CheckpointId;
 
 use super::conversion;

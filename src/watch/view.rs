@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shimai_api::view::StorageView;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{self, Cause};
 use shimai_cluster::report::overview::Overview;
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
+use shimai_model::finding::{Code, Finding};
 
 use super::checksums::SnapshotDamage;
 use super::metrics::CertificateExpiry;

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use shimai_api::build;
 use shimai_api::view::WhyView;
 use shimai_cluster::report::PlacementReport;
-use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_cluster::report::health::causes_first;
+use shimai_model::finding::{Code, Finding, why_on};
 use shimai_model::shell;
 
 use super::activity::problem;

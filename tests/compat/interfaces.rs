@@ -243,7 +243,7 @@ pub(crate) fn assert_interfaces_of_level_5(site: &Site) {
 
 #[test]
 fn findings_keep_their_codes() {
-    let codes = shimai::cluster::report::finding::Code::ALL;
+    let codes = shimai::model::finding::Code::ALL;
     assert_lines_remain("finding-codes.txt", || codes.iter().map(|code| serde_json::json!(code).to_string()).collect());
 }
 

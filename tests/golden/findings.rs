@@ -1,7 +1,7 @@
 //! Checks the names and the severities of the finding codes, on which scripts rely, against their reference page.
 
 use serde_json::json;
-use shimai::cluster::report::finding::Code;
+use shimai::model::finding::Code;
 
 #[test]
 fn reference_page_lists_exactly_the_codes() {

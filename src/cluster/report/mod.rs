@@ -2,7 +2,6 @@
 
 pub mod advice;
 pub mod alert;
-pub mod finding;
 pub mod forecast;
 pub mod health;
 pub mod isolation;

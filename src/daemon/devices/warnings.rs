@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::agents::{ForwardedName, KernelDevice, selinux_breaks_nbd};
+use shimai_model::finding::{Code, Finding};
 use tokio::time::Instant;
 
 /// How long the health names a device after its last new connection. It covers the usual intervals of monitoring systems.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::date::date;
+use shimai_model::finding::{Code, Finding};
 use shimai_watch::metrics::CertificateExpiry;
 
 use super::certificates::{AUTHORITIES, CERTIFICATE};

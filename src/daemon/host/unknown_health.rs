@@ -1,6 +1,6 @@
 //! The finding for a health check that could not run. Without it, the node would look healthy.
 
-use shimai_cluster::report::finding::{Code, Finding};
+use shimai_model::finding::{Code, Finding};
 
 /// The warning that a check on `node` has no result, because of `error`.
 pub(crate) fn unknown(node: &str, error: &dyn std::fmt::Display) -> Finding {

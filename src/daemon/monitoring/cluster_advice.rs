@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use shimai_cluster::catalog;
-use shimai_cluster::report::finding::Finding;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
+use shimai_model::finding::Finding;
 
 use super::node::Node;
 use crate::host::error::Replacements;

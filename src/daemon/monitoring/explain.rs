@@ -1,10 +1,10 @@
 //! Collects the findings for `why`: those of the cluster, and those of a running resource.
 
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{adapt_to_gone_nodes, of_restores};
 use shimai_control::status::ResourceStatus;
 use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
+use shimai_model::finding::{Code, Finding};
 use shimai_replica::why::{Explanation, explain};
 use shimai_watch::why::Why;
 

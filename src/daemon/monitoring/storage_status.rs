@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use shimai_api::view::{PoolSpace, PoolView, StorageView};
 use shimai_cluster::catalog::{self, Catalog};
-use shimai_cluster::report::finding::Finding;
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
+use shimai_model::finding::Finding;
 use shimai_watch::{storage_text, storage_view};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

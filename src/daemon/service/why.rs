@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use shimai_cluster::catalog::Catalog;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_control::{Request, Response};
 use shimai_model::Error;
 use shimai_model::advice::{Advice, ReplicaVerb};
+use shimai_model::finding::{Code, Finding};
 use shimai_watch::why::Why;
 
 use super::cluster_json::send_error;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::catalog::{self, Edit, HostMove, MemberState, NodeOffers, OperationKind};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::clock;
@@ -17,6 +16,7 @@ use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::finding::{Code, Finding};
 use tokio::time::{Instant, sleep};
 
 use super::lost_files::LostFiles;

@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use shimai_api::build;
 use shimai_api::view::{FileSystemView, PoolSpace};
 use shimai_cluster::catalog::{Catalog, DiskId, Volume};
-use shimai_cluster::report::finding::Finding;
 use shimai_io::file_system::cached_status;
 use shimai_io::files::ReadError;
 use shimai_io::mount_table::{self, MountEntry};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::agents::{ForwardedName, local_devices};
+use shimai_model::finding::Finding;
 use shimai_watch::space::{VolumeSpace, file_system_warning};
 
 use super::measurements::Measurements;

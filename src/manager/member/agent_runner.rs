@@ -15,13 +15,13 @@ use shimai_cluster::address::parameters::VipParameters;
 use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::controller;
 use shimai_cluster::grants::SELF_STOP_TIMEOUT;
-use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health::of_running_call;
 use shimai_cluster::state::Entry;
 use shimai_cluster::status::code;
 use shimai_io::clock;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
+use shimai_model::finding::Finding;
 use shimai_model::time::Instant;
 
 /// The marker file that shows that an agent was called since boot.

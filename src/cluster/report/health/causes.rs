@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::finding::{Code, Finding, FindingId, Relation, Severity};
 use crate::report::name_list;
+use shimai_model::finding::{Code, Finding, FindingId, Relation, Severity};
 
 /// The number of consequences that the text of a cause lists.
 const CONSEQUENCES_MAX: usize = 5;

@@ -4,10 +4,10 @@
 
 use crate::configuration::Configuration;
 use crate::execution::management_modes;
-use crate::report::finding::{Code, Finding};
 use crate::scheduler::lost_volumes::{is_lost, users_of_primaries};
 use crate::status::{Status, is_active};
 use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding};
 
 /// `configuration` is the effective one.
 pub(super) fn warnings(status: &Status, configuration: &Configuration) -> Vec<Finding> {

@@ -33,7 +33,6 @@ pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
 pub use self::slow_actions::{SLOW_ACTION_AGE, of_running_call};
 pub use self::takeover::{StandbyService, VolumeServices};
-use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
 pub use super::remedy::confirm_command;
 use super::remedy::start_daemon;
@@ -47,6 +46,7 @@ use crate::state::{ClusterState, differences, storage};
 use crate::status::NodeState;
 use crate::status::plan::Reason;
 use shimai_model::advice::{Advice, StorageAction};
+use shimai_model::finding::{Code, Finding, why_on};
 
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::report::finding::{Code, Finding};
 use crate::report::overview::Overview;
 use crate::state::ClusterState;
+use shimai_model::finding::{Code, Finding};
 
 /// What a copy that cannot start causes.
 const CONSEQUENCES: [Code; 5] =

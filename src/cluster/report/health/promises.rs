@@ -1,9 +1,9 @@
 //! The broken promises of the present state, which are those that the review of a change refuses to introduce.
 
-use super::super::finding::{Code, Finding};
 use crate::catalog::promises;
 use crate::state::ClusterState;
 use crate::status::Timestamp;
+use shimai_model::finding::{Code, Finding};
 
 /// A finding for each breach. A forced command, a failure or an earlier release can have caused it.
 #[must_use]

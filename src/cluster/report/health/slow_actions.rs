@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::execution::node::CallProgress;
-use crate::report::finding::{Code, Finding};
+use shimai_model::finding::{Code, Finding};
 
 /// The running time from which a call is worth a mention.
 pub const SLOW_ACTION_AGE: Duration = Duration::from_secs(3);

@@ -5,10 +5,10 @@
 use serde::{Deserialize, Serialize};
 use shimai_model::text::single_line;
 
-use crate::report::finding::{Finding, Severity};
 use crate::report::health::{Cause, Health, causes};
 use crate::report::name_list;
 use crate::state::catalog::reported::ReportedProblem;
+use shimai_model::finding::{Finding, Severity};
 
 /// The number of new problems that the text lists, and likewise of ended ones and of the consequences of each.
 const LISTED_MAX: usize = 10;

@@ -20,12 +20,12 @@ use shimai_model::backoff::Backoff;
 use shimai_model::time::Instant;
 
 pub use self::message::{Message, Origin};
-use super::finding::{Code, Finding, Severity};
 use super::health::Health;
 use crate::catalog::Edit;
 use crate::configuration::{Alert, Recipient, health_alert};
 use crate::state::ClusterState;
 use crate::state::catalog::reported::{ProblemId, ReportedProblem};
+use shimai_model::finding::{Code, Finding, Severity};
 
 /// How long a change must last before it is sent. A failover ends sooner, so its steps are not reported.
 const SETTLE_TIME: Duration = Duration::from_secs(10);

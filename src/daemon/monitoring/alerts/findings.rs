@@ -7,9 +7,9 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use shimai_cluster::configuration::health_alert;
 use shimai_cluster::configuration::{Alert, AlertKind};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_io::configured_programs;
+use shimai_model::finding::{Code, Finding};
 
 use crate::host::node::Node;
 

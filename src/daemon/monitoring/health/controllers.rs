@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_model::finding::{Code, Finding};
 use tokio::time::Instant;
 
 /// The node attribute that drivers which send heartbeats give to the members.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::clock;
 use shimai_io::retry::{self, Failure, Importance};
+use shimai_model::finding::{Code, Finding};
 use shimai_watch::{checksums, storage_text};
 use tokio::time::{Instant, timeout};
 

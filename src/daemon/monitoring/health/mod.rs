@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{self, Health, PathReports};
 use shimai_cluster::state::ClusterState;
 use shimai_control::{LINE_BYTES_MAX, Response, encode};
 use shimai_io::task::{boxed, spawn, spawn_blocking};
 use shimai_manager::Manager;
+use shimai_model::finding::{Code, Finding};
 use shimai_watch::view::NodeView;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -60,7 +60,7 @@ pub(crate) struct HealthCache {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberHealth {
-    #[serde(with = "shimai_cluster::report::finding::sent")]
+    #[serde(with = "shimai_model::finding::sent")]
     warnings: Vec<Finding>,
     nbd_options: nbd_options::NbdOptions,
     #[serde(skip_serializing_if = "PathReports::is_empty")]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use clap::ValueEnum;
-use shimai_cluster::report::finding::{Code, Finding};
+use shimai_model::finding::{Code, Finding};
 
 use crate::host::arguments::{Arguments, TlsMode};
 use crate::monitoring::node::Node;

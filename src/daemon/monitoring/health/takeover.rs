@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use shimai_cluster::address::parameters::VipParameters;
 use shimai_cluster::agents::{AgentClass, AgentName, Native};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{StandbyService, VolumeServices};
 use shimai_cluster::status::Timestamp;
 use shimai_io::files::ReadError;
@@ -20,6 +19,7 @@ use shimai_io::{clock, configured_programs};
 use shimai_manager::address::{LinkFault, Links};
 use shimai_manager::agents::FrontEnd;
 use shimai_manager::panics::or_empty;
+use shimai_model::finding::{Code, Finding};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 

@@ -26,13 +26,13 @@ use parking_lot::{Mutex, MutexGuard};
 use shimai_cluster::catalog::Edit;
 use shimai_cluster::catalog::forwarded_attachments::attached_name;
 use shimai_cluster::catalog::forwarding_gate::{Access, Gate};
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_io::files::retry_or_skip;
 use shimai_io::task::spawn;
 use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_manager::Manager;
 use shimai_manager::agents::{AttachedDevice, ForwardedName};
+use shimai_model::finding::{Code, Finding};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

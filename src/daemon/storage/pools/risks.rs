@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use shimai_api::Warning;
 use shimai_cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk, PoolKind};
 use shimai_cluster::commands::Hazard;
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::MemberKind;
 use shimai_io::file_system_kind;
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
+use shimai_model::finding::{Code, Finding};
 use tokio::task::JoinSet;
 
 use super::{Backend, PoolLimits, PoolStorage, lvm, setup};

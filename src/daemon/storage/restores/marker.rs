@@ -5,11 +5,11 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::files;
 use shimai_io::task::spawn_blocking;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::text::single_line;
 use shimai_replica::event::Command;
 

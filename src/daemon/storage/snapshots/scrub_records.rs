@@ -10,9 +10,9 @@ use std::sync::OnceLock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::{Disk, DiskId};
-use shimai_cluster::report::finding::Finding;
 use shimai_cluster::state::ClusterState;
 use shimai_io::files::{self, ReadError};
+use shimai_model::finding::Finding;
 use shimai_model::units::BLOCK_BYTES;
 use shimai_watch::checksums::{SnapshotDamage, snapshot_healing_warning};
 

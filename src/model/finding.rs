@@ -2,10 +2,10 @@
 //!
 //! Programs decide by the [`Code`]. The sentences are for people, and may be reworded.
 //!
-//! Not here: finding the problems and their causes (`health`).
+//! Not here: finding the problems and their causes (`cluster::report::health`).
 
+use crate::advice::Advice;
 use serde::{Deserialize, Serialize};
-use shimai_model::advice::Advice;
 
 /// One problem, with its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,25 +23,26 @@ pub struct Finding {
     /// Why it matters, or what causes it.
     pub rule: String,
     /// What the operator should run next; empty if there is nothing. [`sent`] keeps its steps between members.
-    #[serde(rename = "command", with = "shimai_model::advice::as_line")]
+    #[serde(rename = "command", with = "crate::advice::as_line")]
     pub advice: Advice,
     /// The earlier finding of the same list that explains this one.
     #[serde(default)]
     pub follows: Option<FindingId>,
     /// The nodes whose absence would explain the finding.
     #[serde(skip)]
-    pub(super) nodes: Vec<String>,
+    pub nodes: Vec<String>,
     /// The pools, each with its node, that together would explain the finding if they were unusable.
     #[serde(skip)]
-    pub(super) pools: Vec<(String, String)>,
+    pub pools: Vec<(String, String)>,
+    /// How the finding relates to the others.
     #[serde(skip)]
-    pub(super) relation: Relation,
+    pub relation: Relation,
 }
 
 /// Serializes findings for another member, with their advice as a value too, which the receiver can review. For `#[serde(with)]`.
 pub mod sent {
+    use crate::advice::{Advice, deserialize_sent};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
-    use shimai_model::advice::{Advice, deserialize_sent};
 
     use super::Finding;
 
@@ -93,7 +94,7 @@ pub enum Severity {
 
 /// How a finding relates to the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Relation {
+pub enum Relation {
     #[default]
     Independent,
     /// The subject is a node, and this explains the findings on that node.
