@@ -68,7 +68,7 @@ impl Simulation {
     pub(crate) fn advice(&self, node: usize) -> Vec<String> {
         let Some(process) = &self.nodes[node].process else { return Vec::new() };
         let status = process.resource.status(self.nodes[node].clock.read(self.now));
-        explain(&status).into_iter().filter_map(|explanation| explanation.command).collect()
+        explain(&status, None).iter().filter_map(|finding| finding.remedy()).collect()
     }
 
     /// W1: checks that `why` suggests a command in every unhealthy state that does not resolve itself.

@@ -14,8 +14,8 @@ const REVIEWED: &str = "up {, down {, primary {, primary --force {, secondary {,
     volume detach {, volume move {, volume move-site {, volume remove-copy {, volume replace-copy {, volume unexport {, \
     snapshot delete {, snapshot rollback {";
 
-/// The code whose advice may be text: the command line has no gate, and an `Explanation` has only a line.
-const WITHOUT_STEPS: &[&str] = &["src/cli/", "src/replica/admin/why"];
+/// The code whose advice may be text: the command line has no gate.
+const WITHOUT_STEPS: &[&str] = &["src/cli/"];
 
 fn files() -> Vec<(String, String)> {
     let mut files = product_sources();

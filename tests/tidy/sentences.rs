@@ -5,20 +5,29 @@ use crate::rust_text::{code_of, without_tests};
 
 /// The code whose input has no other form than text.
 const EXCEPTIONS: &[&str] = &[
-    // The command line in the replica's released `Explanation`.
-    "src/daemon/monitoring/cluster_advice.rs",
     // The stored form of a storage event.
     "src/cluster/state/timeline/storage.rs",
+    // A handler that release 0.2.0 has stored in definitions.
+    "src/daemon/host/config_files.rs",
     // The commands and the output of other programs.
     "src/cluster/commands/foreign/",
     "csi/src/node/expand.rs",
 ];
 
-const COMPARISONS: &[&str] =
-    &[".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix(", ".split_once(", "== ", "!= "];
+const COMPARISONS: &[&str] = &[
+    ".contains(",
+    ".starts_with(",
+    ".ends_with(",
+    ".strip_prefix(",
+    ".strip_suffix(",
+    ".split_once(",
+    ".replace(",
+    "== ",
+    "!= ",
+];
 
-/// The fields that hold a sentence.
-const FIELDS: &[&str] = &[".fact", ".message", ".rule", ".sentence"];
+/// The names of the fields and variables that hold a sentence or a command line.
+const SENTENCES: &[&str] = &["fact", "message", "next", "note", "reason", "rule", "sentence", "why"];
 
 #[test]
 fn product_does_not_decide_by_sentences() {
@@ -42,6 +51,17 @@ fn comparison_with_a_sentence_is_found() {
     assert_eq!(lines(rule("", code)), [1, 2, 3, 4]);
 }
 
+#[test]
+fn search_in_a_sentence_is_found_by_its_name() {
+    let code = r#"next.starts_with("create-md")
+        why.ends_with(&AdmissionError::Taken(name).to_string())
+        refusal.sentence.contains(&path)
+        reason.contains("split")
+        finding.fact.replace("volume 0", name)
+        next.starts_with('-') && message.replace("{nodes}", nodes) == name && path.ends_with(suffix)"#;
+    assert_eq!(lines(rule("", code)), [1, 2, 3, 4, 5]);
+}
+
 fn rule(path: &str, text: &str) -> Vec<Violation> {
     let code = code_of(text).replace("pub(crate) mod tests", "mod tests").replace("pub(super) mod tests", "mod tests");
     let found = without_tests(&code).lines().zip(1..).filter(|(line, _)| compares_sentence(line));
@@ -54,6 +74,14 @@ fn compares_sentence(line: &str) -> bool {
         let right = right.trim_start_matches("Some(").trim_start_matches('&').trim_start_matches("format!(");
         let literal = right.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or_default();
         let has_words = literal.split(' ').skip(1).any(|word| word.starts_with(char::is_alphabetic));
-        has_words || comparison.ends_with("_with(") && FIELDS.iter().any(|it| left.ends_with(it))
+        let receiver = left.rsplit(|it: char| !it.is_alphanumeric() && it != '_').next().unwrap_or_default();
+        let is_field = left[..left.len() - receiver.len()].ends_with('.');
+        let searches_text = match comparison {
+            ".starts_with(" | ".ends_with(" => !right.starts_with(['\'', '[']),
+            ".contains(" => !literal.is_empty() || is_field && !right.starts_with(['\'', '[']),
+            ".replace(" => literal.contains(' '),
+            _ => false,
+        };
+        has_words || searches_text && SENTENCES.contains(&receiver)
     })
 }

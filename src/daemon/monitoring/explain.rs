@@ -1,11 +1,12 @@
 //! Collects the findings for `why`: those of the cluster, and those of a running resource.
 
+use shimai_cluster::catalog::newer_disk_command;
 use shimai_cluster::report::health::{adapt_to_gone_nodes, of_restores};
 use shimai_control::status::ResourceStatus;
-use shimai_model::advice::Advice;
+use shimai_model::advice::{Advice, Step};
 use shimai_model::copies::CopySet;
 use shimai_model::finding::{Code, Finding};
-use shimai_replica::why::{Explanation, explain};
+use shimai_replica::why::{CatalogVolume, explain};
 use shimai_watch::why::Why;
 
 use super::node::Node;
@@ -44,7 +45,7 @@ pub(crate) async fn of_running(
 ) -> Vec<Finding> {
     let name = running.name();
     let notes = running.store_notes(number).await.into_iter().filter(|note| note.is_warning);
-    let mut found: Vec<Finding> = notes.map(|note| of_explanation(name, note.explanation)).collect();
+    let mut found: Vec<Finding> = notes.map(|note| note.finding).collect();
     found.extend(configuration_mismatch(node, running));
     status.copies = running.copy_status().await.ok().flatten();
     found.extend(of_replica(node, &status));
@@ -57,21 +58,24 @@ pub(crate) async fn of_running(
 /// The findings that follow from what a replica has reported.
 pub(super) fn of_replica(node: &Node, status: &ResourceStatus) -> Vec<Finding> {
     let name = &status.name;
-    let mut found =
-        status.copies.as_ref().map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
-    found.extend(explain(status).into_iter().map(|it| of_explanation(name, it)));
-    cluster_advice::adapt_to_catalog(node, name, &mut found);
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    let catalog = state
+        .as_ref()
+        .filter(|state| state.catalog().volumes.contains_key(name))
+        .map(|state| CatalogVolume { in_place_of_force: newer_disk_command(state, name, node.name()) });
+    let mut found = status.copies.as_ref().map(|it| shimai_watch::copies::warnings(name, it)).unwrap_or_default();
+    if let Some(replacement) = catalog.as_ref().and_then(|volume| volume.in_place_of_force.as_ref()) {
+        let forcing = found.iter_mut().filter(|it| it.advice.steps.contains(&Step::force_primary(name)));
+        forcing.for_each(|finding| finding.advice.clone_from(replacement));
+    }
+    found.extend(explain(status, catalog.as_ref()));
     if status.has_unfinished_restore {
         found.extend(marker::warning_of_mark(node, name));
     }
-    if let Some(manager) = node.try_manager().filter(|_| !found.is_empty()) {
-        adapt_to_gone_nodes(&manager.consensus().latest(), &mut found);
+    if let Some(state) = state.filter(|_| !found.is_empty()) {
+        adapt_to_gone_nodes(&state, &mut found);
     }
     found
-}
-
-fn of_explanation(name: &str, Explanation { fact, rule, command }: Explanation) -> Finding {
-    Code::Replica.finding(name, fact, &rule, command.unwrap_or_default())
 }
 
 /// Compares a `.res` resource with the copy set in the cluster's log.

@@ -2,8 +2,8 @@
 
 use shimai_control::status::{PeerStatus, ResourceStatus};
 use shimai_control::{Request, Response, Verb};
+use shimai_model::finding::Finding;
 use shimai_model::state::{ConnectionState, DiskState, Role};
-use shimai_replica::why::Explanation;
 
 use super::cluster;
 use crate::host::error::RequestError;
@@ -101,7 +101,8 @@ async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u1
             lines.extend(crate::resources::automatic_devices::missing_notes(node, status));
         }
         for note in running.store_notes(number).await {
-            let (volume, Explanation { fact, rule, .. }) = (note.volume, note.explanation);
+            let volume = note.volume;
+            let Finding { fact, rule, .. } = note.finding;
             lines.push(match note.is_warning {
                 true => format!("{name}/{volume}: warning: {fact}"),
                 false => format!("{name}/{volume}: {fact}; {rule}"),

@@ -10,11 +10,12 @@ use std::time::Duration;
 use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::ring::Ring;
+use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::ids::CommandId;
 use shimai_model::state::DiskState;
 use shimai_model::time::{Instant, earlier};
 use shimai_replica::refusal::Refusal;
-use shimai_replica::why::Explanation;
 
 use super::ResourceLoop;
 use crate::disk::abandoned::{self, AbandonedRequests};
@@ -196,26 +197,26 @@ impl ResourceLoop {
     }
 
     /// Explains what a detached disk waits for.
-    pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Explanation> {
+    pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Finding> {
+        let name = &self.spec.settings.name;
         let number = self.spec.settings.volumes[volume].number;
+        let attach = || Advice::command(&["attach", &format!("{name}/{number}")]);
         let is_needed = self.has_failed_disk(volume) && self.resource.lacks_other_disks(volume);
         if is_needed && self.may_hide_lost_writes(volume) || self.is_reattach_held(volume) {
-            return Some(Explanation {
-                fact: format!("the disk of volume {number} failed with unflushed writes, which may be lost"),
-                rule:
-                    "a client that reconnects would not notice the loss; stop such clients before you attach the disk"
-                        .into(),
-                command: Some(format!("shimai attach {}/{number}", self.spec.settings.name)),
-            });
+            return Some(Code::Replica.finding(
+                name,
+                format!("the disk of volume {number} failed with unflushed writes, which may be lost"),
+                "a client that reconnects would not notice the loss; stop such clients before you attach the disk",
+                attach(),
+            ));
         }
         if self.has_failed_disk(volume) && !self.recoveries[volume].schedule.has_returns_left() {
-            return Some(Explanation {
-                fact: format!("the disk of volume {number} has failed again after {RETURNS_MAX} automatic attaches"),
-                rule:
-                    "it stays detached while the volume can serve without it; replace the disk, or repair and attach it"
-                        .into(),
-                command: Some(format!("shimai attach {}/{number}", self.spec.settings.name)),
-            });
+            return Some(Code::Replica.finding(
+                name,
+                format!("the disk of volume {number} has failed again after {RETURNS_MAX} automatic attaches"),
+                "it stays detached while the volume can serve without it; replace the disk, or repair and attach it",
+                attach(),
+            ));
         }
         let rule = if self.recoveries[volume].is_full {
             "a full disk needs free space in its pool; the pause doubles with each fault"
@@ -224,10 +225,9 @@ impl ResourceLoop {
         } else {
             "a hung or slow disk must complete its old requests and pass a speed test; the pause doubles with each fault"
         };
-        self.recoveries[volume].schedule.is_pending().then(|| Explanation {
-            fact: format!("the disk of volume {number} is attached again automatically when it has recovered"),
-            rule: rule.into(),
-            command: None,
+        self.recoveries[volume].schedule.is_pending().then(|| {
+            let fact = format!("the disk of volume {number} is attached again automatically when it has recovered");
+            Code::Replica.finding(name, fact, rule, Advice::default())
         })
     }
 

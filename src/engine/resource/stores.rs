@@ -10,9 +10,10 @@ use shimai_io::random::random_u64;
 use shimai_io::store_identity::StoreIdentity;
 use shimai_metadata::label::{Label, Owner, StoreId};
 use shimai_metadata::probe::HEAD_BYTES;
+use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::state::DiskState;
 use shimai_replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
-use shimai_replica::why::Explanation;
 
 use super::ResourceLoop;
 use crate::disk::backing::OpenStores;
@@ -29,7 +30,7 @@ pub struct StoreNote {
     pub is_warning: bool,
     /// The note says that a store uses the page cache.
     pub is_buffered: bool,
-    pub explanation: Explanation,
+    pub finding: Finding,
 }
 
 impl ResourceLoop {
@@ -135,11 +136,13 @@ impl ResourceLoop {
         let mut notes = Vec::new();
         for (index, settings) in self.spec.settings.volumes.iter().enumerate() {
             let volume = settings.number.0;
-            let warning = |explanation| StoreNote { volume, is_warning: true, is_buffered: false, explanation };
+            let warning = |finding| StoreNote { volume, is_warning: true, is_buffered: false, finding };
             notes.extend(self.resource.warnings(self.now, index).into_iter().map(warning));
             notes.extend(self.faulty_disk_note(index).map(warning));
             let Some(opened) = self.disks.opened(index) else { continue };
-            let explain = |fact: String, rule: &str| Explanation { fact, rule: rule.to_owned(), command: None };
+            let explain = |fact: String, rule: &str| {
+                Code::Replica.finding(&self.spec.settings.name, fact, rule, Advice::default())
+            };
             if let Some(fact) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {
                 let rule = "writes go to the file that was opened, and the next attach will not find them; move that file \
                             back, or replace the disk while another copy is up to date";
@@ -173,7 +176,7 @@ impl ResourceLoop {
                     volume,
                     is_warning: false,
                     is_buffered,
-                    explanation: explain(fact, ALWAYS_FLUSHED),
+                    finding: explain(fact, ALWAYS_FLUSHED),
                 });
             }
         }

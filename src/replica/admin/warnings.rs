@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use shimai_model::advice::Advice;
+use shimai_model::finding::{Code, Finding, why_on};
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::time::Instant;
 
-use super::why::{Explanation, checksums};
+use super::why::checksums;
 use crate::Resource;
 use crate::index::VolumeIndex;
 use crate::peer::Peer;
@@ -18,7 +20,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 impl Resource {
     /// The warnings about one volume. Those about the whole resource are given for the first volume.
-    pub fn warnings(&self, now: Instant, volume: usize) -> Vec<Explanation> {
+    pub fn warnings(&self, now: Instant, volume: usize) -> Vec<Finding> {
         let volume = VolumeIndex(volume);
         let of_peer = |peer| {
             [
@@ -37,10 +39,20 @@ impl Resource {
                 ),
             ]
         };
-        let port = self.peers.nbd_port_mismatch(&self.connection).filter(|_| volume == VolumeIndex::FIRST);
+        let port = self.nbd_port_warning().filter(|_| volume == VolumeIndex::FIRST);
         let others = self.peers.indices().flat_map(of_peer).chain([port, self.stalled_disk(now, volume)]).flatten();
         let explain = |status| checksums::explain(&self.settings.name, &status);
         self.checksum_status(volume.0).into_iter().flat_map(explain).chain(others).collect()
+    }
+
+    fn nbd_port_warning(&self) -> Option<Finding> {
+        let fact = self.peers.nbd_port_mismatch(&self.connection)?;
+        let advice = Advice::command(&["shutdown"]).at("on one node").note(
+            "then copy nbd-ports.json from the other node's state directory and start shimaid again, or use \
+             --nbd-shared-listen",
+        );
+        let rule = "a port that has been served is never reassigned automatically";
+        Some(Code::Replica.finding(&self.settings.name, fact, rule, advice))
     }
 }
 
@@ -51,16 +63,17 @@ impl Peer {
         settings: &Settings,
         local: &Volume,
         volume: VolumeIndex,
-    ) -> Option<Explanation> {
+    ) -> Option<Finding> {
         let is_diskless = view.conn >= ConnectionState::Connected && view.pdsk <= DiskState::Failed;
         let reason = self.volumes[volume].handshake.refused_attach.filter(|_| is_diskless)?;
         let (name, other) = (&settings.name, &self.settings.name);
         let number = local.settings.number;
-        Some(Explanation {
-            fact: format!("{other} tried to attach a disk for volume {number}, and the handshake refused it: {reason}"),
-            rule: "a disk that is attached while the nodes are connected is compared with the peer's first".into(),
-            command: Some(format!("shimai why {name}    (on {other})")),
-        })
+        Some(Code::Replica.finding(
+            name,
+            format!("{other} tried to attach a disk for volume {number}, and the handshake refused it: {reason}"),
+            "a disk that is attached while the nodes are connected is compared with the peer's first",
+            why_on(name, other),
+        ))
     }
 
     fn stalled_exchange(
@@ -70,7 +83,7 @@ impl Peer {
         local: &Volume,
         now: Instant,
         volume: VolumeIndex,
-    ) -> Option<Explanation> {
+    ) -> Option<Finding> {
         use ConnectionState as C;
         let (state, at) = (view.conn, &self.volumes[volume]);
         let is_starting =
@@ -91,12 +104,11 @@ impl Peer {
         } else {
             format!("{other} does not reply; check its disk, its before-resync handler and the MTU of the network path")
         };
-        Some(Explanation {
-            fact: format!("the resync of volume {number} has not begun ({state}): {cause}"),
-            rule:
-                "a resync begins when the handlers have ended, and both nodes have exchanged and written their bitmaps"
-                    .into(),
-            command: Some(format!("shimai why {name}    (on {other})")),
-        })
+        Some(Code::Replica.finding(
+            name,
+            format!("the resync of volume {number} has not begun ({state}): {cause}"),
+            "a resync begins when the handlers have ended, and both nodes have exchanged and written their bitmaps",
+            why_on(name, other),
+        ))
     }
 }

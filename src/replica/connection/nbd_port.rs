@@ -4,7 +4,6 @@
 //! from their first ports, because two daemons on one machine need different first ports.
 
 use super::state::SharedConnectionState;
-use crate::admin::why::Explanation;
 use crate::index::PeerIndex;
 
 /// The offsets of both nodes. `None`: that node gives the resource no port of its own, or has not sent its offset.
@@ -32,20 +31,12 @@ impl SharedConnectionState {
         self.nbd_port.peer = Some((peer, offset));
     }
 
-    /// The warning if the nodes serve this resource on different ports.
-    pub(crate) fn nbd_port_mismatch<'a>(&self, name_of: impl FnOnce(PeerIndex) -> &'a str) -> Option<Explanation> {
+    /// Describes the ports, if the nodes serve this resource on different ones.
+    pub(crate) fn nbd_port_mismatch<'a>(&self, name_of: impl FnOnce(PeerIndex) -> &'a str) -> Option<String> {
         let (own, (peer, theirs)) = self.nbd_port.own.zip(self.nbd_port.peer).filter(|(own, peer)| *own != peer.1)?;
         let name = name_of(peer);
-        Some(Explanation {
-            fact: format!(
-                "the NBD port has offset {own} here and {theirs} on {name}; after a failover, a client can reach another volume"
-            ),
-            rule: "a port that has been served is never reassigned automatically".into(),
-            command: Some(
-                "shimai shutdown    (on one node; then copy nbd-ports.json from the other node's state directory and start \
-                 shimaid again, or use --nbd-shared-listen)"
-                    .into(),
-            ),
-        })
+        Some(format!(
+            "the NBD port has offset {own} here and {theirs} on {name}; after a failover, a client can reach another volume"
+        ))
     }
 }

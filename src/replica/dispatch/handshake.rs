@@ -10,7 +10,6 @@ use shimai_wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam
 
 use crate::Resource;
 use crate::action::LogLevel;
-use crate::admin::why::Explanation;
 use crate::connection::handshake::{self, Context, Outcome};
 use crate::connection::reason::DisconnectReason;
 use crate::connection::sizes::{self, LocalSizes};
@@ -255,8 +254,8 @@ impl PeerVolume {
 }
 
 impl Peers {
-    /// The warning if the nodes serve this resource on different ports.
-    pub(crate) fn nbd_port_mismatch(&self, connection: &SharedConnectionState) -> Option<Explanation> {
+    /// Describes the ports, if the nodes serve this resource on different ones.
+    pub(crate) fn nbd_port_mismatch(&self, connection: &SharedConnectionState) -> Option<String> {
         connection.nbd_port_mismatch(|peer| &self[peer].settings.name)
     }
 }
@@ -264,7 +263,7 @@ impl Peers {
 impl SharedConnectionState {
     pub(crate) fn on_nbd_port_offset(&mut self, out: &mut Output, peers: &Peers, peer: PeerIndex, offset: u32) {
         self.on_peer_nbd_port(peer, offset);
-        if let Some(Explanation { fact, .. }) = peers.nbd_port_mismatch(self) {
+        if let Some(fact) = peers.nbd_port_mismatch(self) {
             out.log(LogLevel::Error, fact);
         }
     }

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use shimai_model::advice::Advice;
 use shimai_model::copies::CopyFault;
+use shimai_model::finding::{Code, Finding};
 use shimai_model::mutants::Mutant;
 use shimai_model::state::DiskState;
 use shimai_model::time::Instant;
 
 use crate::Resource;
-use crate::admin::why::Explanation;
 use crate::disk::stall::DiskUse;
 use crate::disk::timeout::DiskFault;
 use crate::index::VolumeIndex;
@@ -92,7 +93,7 @@ impl Resource {
     }
 
     /// The warning about an attached disk that completes no requests.
-    pub(crate) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Explanation> {
+    pub(crate) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Finding> {
         let stall = Some(self.disk_stall(now, volume)).filter(|stall| *stall >= REPORTED_STALL)?;
         let (number, seconds) = (self.volumes[volume].settings.number, stall.as_secs());
         let rule = if !self.detects_faulty_disks() {
@@ -102,10 +103,7 @@ impl Resource {
         } else {
             "a hung disk is detached when the other copies are much faster; check the kernel log"
         };
-        Some(Explanation {
-            fact: format!("the disk of volume {number} has completed no request for {seconds} s"),
-            rule: rule.into(),
-            command: None,
-        })
+        let fact = format!("the disk of volume {number} has completed no request for {seconds} s");
+        Some(Code::Replica.finding(&self.settings.name, fact, rule, Advice::default()))
     }
 }

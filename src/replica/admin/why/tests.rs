@@ -2,7 +2,13 @@
 
 use serde_json::{Value, json};
 
+use shimai_control::causes::DetachCause;
+
 use super::*;
+
+fn explain(status: &ResourceStatus) -> Vec<Finding> {
+    super::explain(status, None)
+}
 
 fn healthy() -> Value {
     json!({
@@ -48,10 +54,10 @@ fn with_cause(changes: &[(&str, Value)], cause: DisconnectCause) -> ResourceStat
 #[track_caller]
 fn case_of(status: &ResourceStatus, fact: &str, command: Option<&str>) {
     let found = explain(status);
-    let is_expected = |explanation: &&Explanation| {
+    let is_expected = |explanation: &&Finding| {
         explanation.fact.contains(fact)
             && command.is_none_or(|words| {
-                explanation.command.as_ref().is_some_and(|found| found.starts_with(&format!("shimai {words}")))
+                explanation.remedy().is_some_and(|found| found.starts_with(&format!("shimai {words}")))
             })
     };
     assert!(found.iter().any(|explanation| is_expected(&explanation)), "{fact}: {found:#?}");
@@ -232,7 +238,90 @@ fn multi_copy_resource_has_no_link_to_explain_without_a_record_or_to_an_offline_
 #[test]
 fn reported_cause_decides_the_advice_whatever_the_reason_says() {
     let changes = [(LINK, json!("StandAlone")), (REASON, json!("split-db is Primary and in use"))];
-    let advice = |cause| explain(&with_cause(&changes, cause)).remove(0).command.unwrap();
+    let advice = |cause| explain(&with_cause(&changes, cause)).remove(0).advice.to_string();
     assert_eq!(advice(DisconnectCause::Other), "shimai connect data");
     assert!(advice(DisconnectCause::Authentication).starts_with("shimai adjust data"));
+}
+
+#[test]
+fn stalled_resync_names_what_it_waits_for() {
+    let fact = |on_disk: u64, pending: u64, rate: u64, elapsed_ms: u64| {
+        let sync = json!({"left_kib": 8, "rate_kib_per_s": rate, "elapsed_ms": elapsed_ms});
+        let link = json!({
+            "number": 0, "replication": "SyncSource", "peer_disk": "Inconsistent", "pending": pending, "sync": sync
+        });
+        explain(&status(&[("/volumes/0/lower_pending", json!(on_disk)), (PEER_VOLUMES, json!([link]))])).remove(0).fact
+    };
+    assert!(fact(2, 1, 0, 20_000).ends_with("the local disk has not completed 2 requests"));
+    assert!(fact(0, 3, 0, 20_000).contains("bravo does not answer 3 requests"));
+    assert!(fact(0, 0, 0, 20_000).ends_with("bravo requests no more blocks"));
+    assert!(!fact(2, 1, 100, 20_000).contains("stalled"));
+    assert!(!fact(2, 1, 0, 500).contains("stalled"));
+}
+
+/// The statuses with each combination of the disk states, the causes and some states of the connection.
+fn many_statuses() -> Vec<ResourceStatus> {
+    use DisconnectCause as C;
+    let mut all = Vec::new();
+    for disk in DiskState::ALL {
+        for peer_disk in DiskState::ALL {
+            for link in ["StandAlone", "WFConnection", "Connected"] {
+                let changes = [(DISK, json!(disk.name())), (PEER_DISK, json!(peer_disk.name())), (LINK, json!(link))];
+                all.push(status(&changes));
+            }
+        }
+    }
+    let causes = [C::SplitBrain, C::LoserInUse, C::UnrelatedData, C::SourceInconsistent, C::TwoPrimaries];
+    all.extend(causes.map(|cause| with_cause(&[(LINK, json!("StandAlone"))], cause)));
+    all.push(without_disk(DetachCause::RefusedByHandshake));
+    all
+}
+
+fn without_disk(cause: DetachCause) -> ResourceStatus {
+    let mut status = status(&[(DISK, json!("Diskless"))]);
+    status.volumes[0].cause = cause;
+    status
+}
+
+#[test]
+fn destructive_advice_says_what_it_destroys() {
+    let lines = Vec::from_iter(many_statuses().iter().flat_map(explain).map(|it| it.advice.to_string()));
+    for (command, loss) in [
+        ("shimai primary --force", "discards all data"),
+        ("shimai connect --discard-my-data", "discards what that node wrote"),
+        ("shimai split-brain resolve", "discards what the node not kept wrote"),
+        ("shimai create-md", "a full resync then overwrites its data"),
+        ("shimai new-current-uuid --clear-bitmap", "skips the first sync"),
+    ] {
+        assert!(lines.iter().any(|line| line.contains(command)), "{command}");
+        lines.iter().for_each(|line| assert_eq!(line.contains(command), line.contains(loss), "{line}"));
+    }
+}
+
+#[test]
+fn volume_of_the_catalog_is_named_and_never_forced_past_a_newer_disk() {
+    let volume = CatalogVolume { in_place_of_force: Some(Advice::command(&["volume", "show", "data"])) };
+    for status in many_statuses() {
+        for (plain, adapted) in explain(&status).into_iter().zip(super::explain(&status, Some(&volume))) {
+            assert_eq!(adapted.fact, plain.fact.replace("volume 0", "volume data"));
+            let is_replaced = Some(&adapted.advice) == volume.in_place_of_force.as_ref();
+            assert_eq!(is_replaced, plain.advice.to_string().contains("shimai primary --force"), "{plain:?}");
+        }
+    }
+}
+
+#[test]
+fn new_disk_of_a_volume_of_the_catalog_needs_no_create_md() {
+    let advice = |cause| super::explain(&without_disk(cause), Some(&CatalogVolume::default())).remove(0).advice;
+    let replace = "for a new disk instead: shimai volume replace-disk data alpha";
+    assert_eq!(advice(DetachCause::Other).to_string(), format!("shimai attach data/0    ({replace})"));
+    let expected = format!("shimai attach data/0    (after checking that this is the right disk; {replace})");
+    assert_eq!(advice(DetachCause::RefusedByHandshake).to_string(), expected);
+}
+
+#[test]
+fn command_that_the_cluster_must_review_is_a_step() {
+    let found = explain(&status(&[(LINK, json!("WFConnection"))])).remove(0);
+    assert_eq!(found.advice.to_string(), "shimai up data    (on bravo; nothing needs to be done on this node)");
+    assert_eq!(found.advice.steps, [Step::verb(ReplicaVerb::Up, "data")]);
 }
