@@ -31,6 +31,7 @@ use shimai::cluster::execution::Demand;
 use shimai::cluster::execution::in_flight::{InFlight, LatestTransition};
 use shimai::cluster::grants::{self, Renewal, Timing};
 use shimai::cluster::scheduler::effective;
+use shimai::cluster::state::stored::StoredEntry;
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use shimai::cluster::status::{Moment, code};
 use shimai::model::time::Instant;
@@ -53,7 +54,7 @@ const STEPS_MAX: usize = 64;
 #[expect(clippy::large_enum_variant, reason = "few of these values exist at a time")]
 #[derive(Serialize, Deserialize)]
 enum Message {
-    Entry(Entry),
+    Entry(StoredEntry),
     Renewal(Renewal),
     Renewed(grants::Answer),
     Demand(Demand),
@@ -137,7 +138,7 @@ impl Node {
         let Some(mut text) = self.messages.pop_front() else { return };
         change(&mut text);
         match serde_json::from_slice(&text) {
-            Ok(Message::Entry(entry)) => self.follow(&entry),
+            Ok(Message::Entry(entry)) => entry.decode(&self.state).iter().for_each(|entry| self.follow(entry)),
             Ok(Message::Renewal(renewal)) => self.tell(Event::Renewal(renewal)),
             Ok(Message::Renewed(answer)) => self.tell(Event::Renewed(answer)),
             Ok(Message::Demand(demand)) => self.tell(Event::Demand(demand)),
@@ -183,8 +184,8 @@ impl Node {
 
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Insist(entry) | Action::Propose(entry) => self.say(&Message::Entry(*entry)),
-            Action::Grant { resource, entry } => self.say(&Message::Entry(Entry::Grant { resource, entry })),
+            Action::Insist(entry) | Action::Propose(entry) => self.say(&Message::Entry((*entry).into())),
+            Action::Grant { resource, entry } => self.say(&Message::Entry(Entry::Grant { resource, entry }.into())),
             Action::Renew(renewal) => self.say(&Message::Renewal(renewal)),
             Action::Answer { answer, .. } => self.say(&Message::Renewed(answer)),
             Action::Demand { demand, .. } => self.say(&Message::Demand(demand)),

@@ -124,7 +124,7 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
-        if shimai_cluster::state::log_command::is_command_attribute(&name) {
+        if shimai_cluster::state::stored::is_command_attribute(&name) {
             return ToolReply::Refused(format!("the attribute {name} is reserved"));
         }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)

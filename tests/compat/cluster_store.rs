@@ -3,7 +3,8 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use shimai::cluster::state::{ClusterState, Entry};
+use shimai::cluster::state::ClusterState;
+use shimai::cluster::state::stored::StoredEntry;
 
 use crate::relocation::{read_records, start_fixture, write_records};
 use crate::samples::{assert_survives, first_loss};
@@ -12,23 +13,28 @@ use crate::volumes::{FIRST_WRITE, assert_contents};
 use crate::wait::{SHORT, until};
 
 #[test]
-fn stored_snapshot_and_log_entries_decode_without_loss() {
-    assert_store_decodes("cluster");
-    assert_store_decodes("volumes");
-    assert_store_decodes("level-3");
-    assert_store_decodes("level-4");
+fn stored_snapshot_and_log_entries_encode_to_the_same_bytes() {
+    for fixture in ["cluster", "volumes", "level-3", "level-4", "level-5"] {
+        assert_store_keeps_its_bytes(fixture);
+    }
 }
 
-fn assert_store_decodes(fixture: &str) {
+fn assert_store_keeps_its_bytes(fixture: &str) {
     let site = Site::with_fixture(fixture);
     let snapshot = read_records(&site.path("alpha/state/cluster/snapshot"));
+    // It names the first difference, which a comparison of 200 KB would not.
     assert_survives::<ClusterState>("the snapshot", snapshot[1].as_bytes());
+    let state: ClusterState = serde_json::from_str(&snapshot[1]).unwrap();
+    assert!(serde_json::to_string(&state).unwrap() == snapshot[1], "the snapshot of {fixture} has changed");
 
     let mut count = 0;
     for record in &read_records(&site.path("alpha/state/cluster/log"))[1..] {
         let changes: Vec<Value> = serde_json::from_str(record).unwrap();
         for entry in changes.iter().filter_map(|change| change.pointer("/Append/payload/Normal")) {
-            assert_survives::<Entry>("a log entry", &serde_json::to_vec(entry).unwrap());
+            let entry: StoredEntry = serde_json::from_value(entry.clone()).unwrap();
+            entry.check().unwrap();
+            let encoded = serde_json::to_string(&entry).unwrap();
+            assert!(record.contains(&format!(r#"{{"Normal":{encoded}}}"#)), "{fixture}: {encoded} is not in {record}");
             count += 1;
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use shimai::cluster::state::stored::StoredEntry;
 use shimai::cluster::state::{ClusterState, LeaderId};
 
 use crate::level_3::ALL_MEMBERS;
@@ -56,8 +57,9 @@ fn stored_state(site: &Site) -> ClusterState {
     for (_, entry) in entries.range(last + 1..) {
         let [term, member] = ["term", "node_id"].map(|key| entry["log_id"]["leader_id"][key].as_u64().unwrap());
         if let Some(change) = entry["payload"].get("Normal") {
+            let change: StoredEntry = serde_json::from_value(change.clone()).unwrap();
             // The members have refused the same entries.
-            let _ = state.apply(LeaderId { term, member }, &serde_json::from_value(change.clone()).unwrap());
+            let _ = change.apply_to(&mut state, LeaderId { term, member }).unwrap();
         }
     }
     state

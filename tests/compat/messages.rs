@@ -14,6 +14,7 @@ use shimai::cluster::report::overview;
 use shimai::cluster::scheduler::volume_definitions;
 use shimai::cluster::state;
 use shimai::cluster::state::storage;
+use shimai::cluster::state::stored::StoredEntry;
 use shimai::control::{self, checkpoint, split_brain};
 use shimai::manager::{agents, consensus};
 use shimai_backup as backup;
@@ -81,7 +82,8 @@ fn stored_catalog_transaction_applies_and_keeps_every_field() {
     let transaction: Value = serde_json::from_slice(include_bytes!("fixtures/catalog-transaction.json")).unwrap();
     let report = json!({"Attribute": {"node": "alpha", "name": "#catalog", "value": transaction.to_string()}});
     let mut state = state::ClusterState::default();
-    state.apply(state::LeaderId::default(), &serde_json::from_value(json!({"Report": report})).unwrap()).unwrap();
+    let entry: StoredEntry = serde_json::from_value(json!({"Report": report})).unwrap();
+    entry.apply_to(&mut state, state::LeaderId::default()).unwrap().unwrap();
     let expected = json!({
         "catalog": {
             "version": 1, "placement_version": 1, "next_slot": 4, "recent": [7],
@@ -105,7 +107,7 @@ fn errors_keep_their_exact_encoding() {
 
 #[test]
 fn log_entries_and_snapshots_keep_every_field() {
-    assert_samples_survive::<state::Entry>("members/entry");
+    assert_samples_survive::<StoredEntry>("members/entry");
     assert_samples_survive::<state::ClusterState>("members/state");
     assert_samples_survive::<state::Refusal>("members/refusal");
     assert_samples_survive::<consensus::ProposeError>("members/propose-error");

@@ -1,6 +1,7 @@
 //! A change of the catalog in preparation.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::promises::{self, Consent, ReviewOptions, Verdict};
 use super::{Catalog, Disk, DiskId, GrantChange, Volume};
@@ -11,7 +12,6 @@ use crate::state::catalog::kept_services::KeptServices;
 use crate::state::catalog::transaction::{
     MINIMUM_LEVEL, ReviewedState, SAFE_DEFAULTS_LEVEL, Transaction, grant_version,
 };
-use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::timeline::StorageKind;
 use crate::state::timeouts::Timeouts;
@@ -205,23 +205,23 @@ impl<'a> Edit<'a> {
     #[must_use]
     pub fn into_reviewed_entry(self, id: u64, node: &str) -> Option<Entry> {
         let reviewed = Some(ReviewedState::of(self.state));
-        self.encode(id, node, reviewed)
+        self.finish(id, node, reviewed)
     }
 
     /// A log entry that changes nothing. A member that has applied it knows every change that was committed before.
     #[must_use]
     pub fn barrier(node: &str) -> Entry {
-        let transaction = Box::new(Transaction { base: u64::MAX, ..Transaction::default() });
-        LogCommand::Catalog { transaction, revision: None }.encode(node)
+        let transaction = Arc::new(Transaction { base: u64::MAX, ..Transaction::default() });
+        Entry::Transaction { proposer: node.into(), transaction, revision: None }
     }
 
     /// The log entry that commits the change, proposed by `node`. `None` if nothing has changed.
     #[must_use]
     pub fn into_entry(self, id: u64, node: &str) -> Option<Entry> {
-        self.encode(id, node, None)
+        self.finish(id, node, None)
     }
 
-    fn encode(mut self, id: u64, node: &str, reviewed: Option<ReviewedState>) -> Option<Entry> {
+    fn finish(mut self, id: u64, node: &str, reviewed: Option<ReviewedState>) -> Option<Entry> {
         if !self.has_changes() {
             return None;
         }
@@ -235,7 +235,7 @@ impl<'a> Edit<'a> {
         let kept_services = previous
             .zip(self.configuration.as_mut())
             .and_then(|(previous, next)| KeptServices::remove(&previous.services, &mut next.services));
-        let revision = self.take_revision(node).map(Box::new);
+        let revision = self.take_revision(node).map(Arc::new);
         let (before, after) = (self.state.catalog(), &self.catalog);
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
@@ -278,7 +278,7 @@ impl<'a> Edit<'a> {
             leaving: self.leaving,
             level: self.level,
         };
-        Some(LogCommand::Catalog { transaction: Box::new(transaction), revision }.encode(node))
+        Some(Entry::Transaction { proposer: node.into(), transaction: Arc::new(transaction), revision })
     }
 
     /// The new revision, after the number of the one that it is based on.

@@ -353,12 +353,16 @@ impl Controller {
             if let Some(configuration) = self.state.configuration() {
                 self.executor.forget_deleted(configuration, report, self.state.joins_of(&self.node, self.incarnation));
             }
+        } else if let Entry::Transaction { revision: None, .. } | Entry::Copies { .. } | Entry::TimeoutsSettled { .. } =
+            entry
+        {
+            // As after a report, start the operations that have become due since the last poll.
+            self.drive_executor(node::Event::Tick);
         }
         match entry {
             _ if !is_new => {}
             // No plan depends on it, so it must not interrupt a failover.
-            Entry::Report(Report::Attribute { name, .. }) if crate::state::log_command::is_reserved_attribute(name) => {
-            }
+            Entry::Report(Report::Attribute { name, .. }) if crate::state::is_reserved_attribute(name) => {}
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_absence_logged(node);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Action, Controller};
 use crate::agents::AgentCall;
 use crate::grants::{LeaseBounds, LeaseTiming};
-use crate::state::log_command::LogCommand;
+use crate::state::Entry;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
@@ -64,7 +64,7 @@ impl Controller {
         let settling = self.settling.get_or_insert(Settling { number, report_at: self.now + wait });
         if self.now >= settling.report_at && self.membership.has_quorum {
             settling.report_at = self.now + RETRY_DELAY;
-            let entry = LogCommand::TimeoutsSettled { node: self.node.clone(), number }.encode(&self.node);
+            let entry = Entry::TimeoutsSettled { node: self.node.clone(), number };
             self.actions.push(Action::Propose(Box::new(entry)));
         }
     }

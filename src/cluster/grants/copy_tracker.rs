@@ -222,7 +222,7 @@ impl CopyTracker {
         let (_, since) = *period.first_write.get_or_insert((number, now));
         let leases = GENERATION_LEASES.max((state.catalog().volumes.len() / VOLUMES_PER_LEASE) as u32);
         self.is_due(now, since + timing.lease() * leases)
-            .then(|| primary.copy_entry(&CopyEntry::Advance { claim: primary.claim }))
+            .then(|| primary.copy_entry(CopyEntry::Advance { claim: primary.claim }))
     }
 
     /// Returns the other members of the in-sync set that have failed: they are offline or unusable, or were not
@@ -369,7 +369,7 @@ impl<'a> Primary<'a> {
 
     fn slot_merge(&self) -> Option<TrackerAction> {
         let is_due = self.report.needs_slot_merge && self.copies.merge_epoch != self.claim.epoch;
-        is_due.then(|| self.copy_entry(&CopyEntry::MergeSlots { claim: self.claim }))
+        is_due.then(|| self.copy_entry(CopyEntry::MergeSlots { claim: self.claim }))
     }
 
     /// Proposes `GenerationStored` once the holder's copy and all synchronized ones have the current generation.
@@ -384,7 +384,7 @@ impl<'a> Primary<'a> {
             && nodes().any(|node| self.copies.is_news(node, number));
         is_due.then(|| {
             let nodes = nodes().map(str::to_owned).collect();
-            self.copy_entry(&CopyEntry::GenerationStored { claim: self.claim, number, nodes })
+            self.copy_entry(CopyEntry::GenerationStored { claim: self.claim, number, nodes })
         })
     }
 
@@ -396,8 +396,9 @@ impl<'a> Primary<'a> {
         TrackerAction::Propose(Box::new(Entry::Grant { resource: self.input.resource.to_owned(), entry }))
     }
 
-    fn copy_entry(&self, entry: &CopyEntry) -> TrackerAction {
-        TrackerAction::Propose(Box::new(entry.to_entry(self.input.resource, self.input.node)))
+    fn copy_entry(&self, entry: CopyEntry) -> TrackerAction {
+        let TrackerInput { node, resource, .. } = *self.input;
+        TrackerAction::Propose(Box::new(Entry::Copies { proposer: node.into(), resource: resource.into(), entry }))
     }
 }
 

@@ -42,7 +42,7 @@ mod quorum_disk;
 pub mod self_stop;
 mod two_node;
 
-pub use crate::state::grants::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
+pub use crate::state::grants::{CopyEntry, CopyRecord};
 pub use crate::state::grants::{
     ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record,
 };

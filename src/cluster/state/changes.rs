@@ -44,7 +44,12 @@ impl ChangedKey {
     /// The key of an entry that changes the members or the status. Grants, transactions and revisions record their own keys.
     pub(super) fn of(entry: &Entry) -> Option<Self> {
         Some(match entry {
-            Entry::Grant { .. } | Entry::Configure { .. } | Entry::Fencing(_) => return None,
+            Entry::Grant { .. }
+            | Entry::Copies { .. }
+            | Entry::Transaction { .. }
+            | Entry::Configure { .. }
+            | Entry::Fencing(_)
+            | Entry::TimeoutsSettled { .. } => return None,
             Entry::Found { .. } | Entry::Arm { .. } | Entry::Rewrite { .. } => Self::Everything,
             Entry::Admit { node, .. }
             | Entry::Leave { node }

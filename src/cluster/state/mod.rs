@@ -11,10 +11,10 @@ pub mod changes;
 pub mod differences;
 pub(crate) mod grants;
 pub mod history;
-pub mod log_command;
 pub mod planned_stop;
 mod restart_window;
 pub mod storage;
+pub mod stored;
 pub mod timeline;
 pub mod timeouts;
 pub mod voting;
@@ -33,7 +33,6 @@ use catalog::Catalog;
 use catalog::transaction::{NewRevision, Transaction};
 use changes::ChangedKey;
 use history::Report;
-use log_command::{LogCommand, UndecodableEntry};
 use shimai_model::lookup::Object;
 pub use shimai_model::member::{Charter, Incarnation};
 use timeline::{FencingProgress, Timeline};
@@ -124,8 +123,11 @@ pub struct ClusterState {
 }
 
 /// An entry of the cluster log: one change to the cluster state.
+///
+/// It does not implement `Serialize`: the log has it as a [`stored::StoredEntry`], which also encodes the skipped variants.
 #[expect(clippy::large_enum_variant, reason = "a few thousand are in memory at most")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Entry {
     /// Creates the cluster. This is the first entry.
     Found {
@@ -196,6 +198,48 @@ pub enum Entry {
         /// The change to the record.
         entry: grants::GrantEntry,
     },
+    /// Changes the catalog, and with a revision the configuration too.
+    #[serde(skip)]
+    Transaction {
+        /// The proposing node. The log does not record it together with a revision, so it is then decoded as empty.
+        proposer: String,
+        /// The change. It can be large, so the clones of the entry share it.
+        transaction: Arc<Transaction>,
+        /// The new revision, after the number of the one that it is based on.
+        revision: Option<Arc<NewRevision>>,
+    },
+    /// Changes the copy record of a multi-copy resource.
+    #[serde(skip)]
+    Copies {
+        /// The proposing node.
+        proposer: String,
+        /// The resource's name.
+        resource: String,
+        /// The change to the record.
+        entry: grants::CopyEntry,
+    },
+    /// Records that a node holds no lease from before a change of the timeouts.
+    #[serde(skip)]
+    TimeoutsSettled {
+        /// The node's name.
+        node: String,
+        /// The number of the change.
+        number: u64,
+    },
+}
+
+impl Entry {
+    /// Whether the entry would change the cluster's timeouts. Such a transaction has no revision.
+    #[must_use]
+    pub fn changes_timeouts(&self) -> bool {
+        matches!(self, Self::Transaction { transaction, revision: None, .. } if transaction.timeouts.is_some())
+    }
+}
+
+/// Whether a node attribute has a reserved name, as a storage report or a stall does. Neither the scheduler nor alerts react to it.
+#[must_use]
+pub fn is_reserved_attribute(name: &str) -> bool {
+    stored::is_command_attribute(name) || name == timeline::STALL_ATTRIBUTE || storage::resource_of(name).is_some()
 }
 
 /// Why an entry of the cluster log is refused and has no effect.
@@ -318,42 +362,19 @@ impl ClusterState {
     /// Validates and applies an entry of the log. `by` is the leader that wrote it.
     ///
     /// # Errors
-    /// If a precondition of the entry fails, or the entry cannot be decoded. The state is then unchanged.
+    /// If a precondition of the entry fails. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
-        self.try_apply(by, entry).unwrap_or(Err(Refusal::Known))
+        self.apply_entry(by, entry)?;
+        ChangedKey::of(entry).into_iter().for_each(|key| self.grants.changes.record(key));
+        Ok(())
     }
 
-    /// Like [`apply`](Self::apply), but distinguishes an entry that this program cannot decode from one that every member refuses.
-    ///
-    /// # Errors
-    /// The entry cannot be decoded. The caller must not apply any later entry.
-    pub fn try_apply(&mut self, by: LeaderId, entry: &Entry) -> Result<Result<(), Refusal>, UndecodableEntry> {
-        Ok(self.apply_command(by, LogCommand::decode(entry, self.required_level())?))
-    }
-
-    fn apply_command(&mut self, by: LeaderId, command: LogCommand<'_>) -> Result<(), Refusal> {
-        match command {
-            LogCommand::Catalog { transaction, revision } => {
-                self.apply_transaction(*transaction, revision.map(|it| *it))
-            }
-            LogCommand::Copies { resource, entry } => {
-                self.grants.apply_copy_entry(&resource, &entry).map_err(Refusal::from)
-            }
-            LogCommand::TimeoutsSettled { node, number } => self.settle_timeouts(&node, number),
-            LogCommand::Ordinary(entry) => {
-                self.apply_ordinary(by, entry)?;
-                ChangedKey::of(entry).into_iter().for_each(|key| self.grants.changes.record(key));
-                Ok(())
-            }
-        }
-    }
-
-    fn apply_transaction(&mut self, transaction: Transaction, revision: Option<NewRevision>) -> Result<(), Refusal> {
+    fn apply_transaction(&mut self, transaction: &Transaction, revision: Option<&NewRevision>) -> Result<(), Refusal> {
         if !transaction.fits(self) {
             return Err(Refusal::Known);
         }
         transaction.leaving.iter().try_for_each(|node| self.check_removal(node))?;
-        if let Some((from, mut revision)) = revision {
+        if let Some((from, mut revision)) = revision.cloned() {
             if let Some(kept) = transaction.kept_services {
                 let whole =
                     self.configuration().and_then(|it| kept.restore(&it.services, &revision.configuration.services));
@@ -365,7 +386,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn apply_ordinary(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
+    fn apply_entry(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         match entry {
             Entry::Found { name, charter: epoch } => self.create(name, *epoch),
             Entry::Admit { node, member } => self.add_member(node, member),
@@ -401,6 +422,11 @@ impl ClusterState {
                 }
                 Ok(())
             }
+            Entry::Transaction { transaction, revision, .. } => {
+                self.apply_transaction(transaction, revision.as_deref())
+            }
+            Entry::Copies { resource, entry, .. } => Ok(self.grants.apply_copy_entry(resource, entry)?),
+            Entry::TimeoutsSettled { node, number } => self.settle_timeouts(node, *number),
         }
     }
 

@@ -16,9 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, MemberKind, Refusal};
 
-/// The name of the node attribute that carries a node's report that it is settled. The attribute is never stored.
-pub(crate) const SETTLED_ATTRIBUTE: &str = "#timeouts";
-
 /// How long the cluster waits for a silent member. The variants are ordered by that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::catalog::transaction::Transaction;
-use super::log_command::{LogCommand, UndecodableEntry};
 use super::{ClusterState, Entry, LeaderId, Refusal, Revision};
 
 /// The earlier states that are kept. The controller, the scheduler and a step each hold one at times.
@@ -27,7 +26,7 @@ const REVISION_LAG: usize = LAG_MAX / 4;
 #[derive(Debug)]
 enum Applied {
     /// An accepted transaction, with the revision that it has built. Either may be absent.
-    Change(Option<Box<Transaction>>, Option<Arc<Revision>>),
+    Change(Option<Arc<Transaction>>, Option<Arc<Revision>>),
     Other(LeaderId, Box<Entry>),
 }
 
@@ -40,7 +39,7 @@ impl Applied {
         match self {
             Self::Change(transaction, revision) => {
                 revision.iter().for_each(|revision| state.add_revision(Arc::clone(revision)));
-                transaction.iter().for_each(|transaction| transaction.clone().apply(state));
+                transaction.iter().for_each(|transaction| transaction.apply(state));
             }
             // The published state has refused the same entries.
             Self::Other(by, entry) => drop(state.apply(*by, entry)),
@@ -81,32 +80,27 @@ impl StateWriter {
         state
     }
 
-    /// Like [`ClusterState::try_apply`].
+    /// Like [`ClusterState::apply`].
     ///
     /// # Errors
-    /// The entry cannot be decoded.
-    pub fn apply(
-        &mut self,
-        state: &mut ClusterState,
-        by: LeaderId,
-        entry: &Entry,
-    ) -> Result<Result<(), Refusal>, UndecodableEntry> {
-        let command = LogCommand::decode(entry, state.required_level())?;
-        let transaction =
-            if let LogCommand::Catalog { transaction, .. } = &command { Some(transaction.clone()) } else { None };
-        let result = state.apply_command(by, command);
-        let has_revision = matches!(entry, Entry::Configure { .. });
-        let applied = match result {
-            _ if transaction.is_none() && !has_revision => Applied::Other(by, Box::new(entry.clone())),
-            Ok(()) => Applied::Change(transaction, state.revisions.last().filter(|_| has_revision).cloned()),
-            Err(_) => return Ok(result),
+    /// The state refuses the entry.
+    pub fn apply(&mut self, state: &mut ClusterState, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
+        let result = state.apply(by, entry);
+        let applied = match entry {
+            Entry::Transaction { .. } | Entry::Configure { .. } if result.is_err() => return result,
+            Entry::Transaction { transaction, revision, .. } => {
+                let built = state.revisions.last().filter(|_| revision.is_some());
+                Applied::Change(Some(Arc::clone(transaction)), built.cloned())
+            }
+            Entry::Configure { .. } => Applied::Change(None, state.revisions.last().cloned()),
+            _ => Applied::Other(by, Box::new(entry.clone())),
         };
         for spare in &mut self.spares {
             spare.missed += 1;
             spare.lag += applied.lag();
         }
         self.applied.push_back(applied);
-        Ok(result)
+        result
     }
 
     fn reuse_spare(&mut self, published: &ClusterState) -> Option<ClusterState> {
@@ -146,7 +140,7 @@ mod tests {
                     held.replace(Arc::clone(&published));
                 }
                 let mut state = writer.begin(published);
-                writer.apply(&mut state, LeaderId::default(), &configure(number)).unwrap().unwrap();
+                writer.apply(&mut state, LeaderId::default(), &configure(number)).unwrap();
                 state.revisions.drain(..state.revisions.len() - 1);
                 revisions.push(Arc::downgrade(&state.revisions[0]));
                 published = Arc::new(state);

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::{Consensus, Inner, StartError};
 use crate::store::{StoreError, remove, replace};
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
@@ -109,7 +110,7 @@ impl Inner {
 
     /// Returns when the log has this member's new addresses, if there are any.
     pub(super) async fn announce_addresses(&self) {
-        while let Some(entry) = self.pending_admission() {
+        while let Some(entry) = self.pending_admission().map(StoredEntry::from) {
             // The leader cannot reach this member yet, so this member does not know the leader.
             let _ = self.propose_here(entry.clone()).await;
             for node in self.transport.peers().into_keys() {

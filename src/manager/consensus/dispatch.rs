@@ -15,7 +15,7 @@ use super::{Inner, MemberCall, ProposeError, URGENT_BYTES_MAX, network};
 use crate::joining::IS_ACTIVE;
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest, RequestFailure};
-use shimai_cluster::state::Entry;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
@@ -68,8 +68,8 @@ impl Inner {
                 encode(&self.raft.install_snapshot(chunk).await.map_err(failed)?)
             }
             (Caller::Member(node), "propose") => {
-                let entry: Entry = decode_large(body).await?;
-                let outcome = match self.proposal_blocks_failover(node, &entry) {
+                let entry: StoredEntry = decode_large(body).await?;
+                let outcome = match self.proposal_blocks_failover(node, entry.undecoded()) {
                     true => Err(ProposeError::NoLeader),
                     false => self.propose_here(entry).await,
                 };

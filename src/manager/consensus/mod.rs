@@ -62,6 +62,8 @@ pub use addresses::NewAddresses;
 use instance::RaftInstance;
 pub use proposals::{ConfirmError, ProposeError};
 use shimai_cluster::catalog::is_online;
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
@@ -424,7 +426,7 @@ impl Consensus {
     /// # Errors
     /// This member is not the leader, or the outcome is unknown.
     pub async fn propose_here(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.inner().write(entry).await.map(|(_, response)| response)
+        self.inner().write(entry.into()).await.map(|(_, response)| response)
     }
 
     /// Confirms this member's leadership: a majority acknowledges it in a round that starts now, and all earlier
@@ -541,8 +543,18 @@ impl Consensus {
         self.inner().other_half()
     }
 
-    /// Whether the local log has a matching entry that is not applied yet. Other members may have applied it.
-    pub fn is_pending(&self, matches: impl Fn(&Entry) -> bool) -> bool {
+    /// Whether the local log has a change of the timeouts that is not applied yet. Other members may have applied it.
+    #[must_use]
+    pub fn has_pending_timeouts(&self) -> bool {
+        self.is_pending(StoredEntry::changes_timeouts)
+    }
+
+    /// Whether the local log has a matching configuration that is not applied yet. It may lack the unchanged resources.
+    pub fn has_pending_configuration(&self, matches: impl Fn(&Configuration) -> bool) -> bool {
+        self.is_pending(|entry| entry.configuration().is_some_and(&matches))
+    }
+
+    fn is_pending(&self, matches: impl Fn(&StoredEntry) -> bool) -> bool {
         let inner = self.inner();
         let next = inner.index.current().map_or(0, |applied| applied + 1);
         inner.log.any_since(next, matches)

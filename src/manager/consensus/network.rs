@@ -27,7 +27,7 @@ use super::candidacy::Candidacy;
 use super::{RaftTiming, ballots, lane_for};
 use crate::store::{LogStore, Types};
 use crate::transport::{APPEND, CallError, Transport};
-use shimai_cluster::state::{Entry, Member};
+use shimai_cluster::state::Member;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
@@ -200,7 +200,7 @@ impl BallotClient {
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         let mut payloads = request.entries.iter().map(|entry| &entry.payload);
-        let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(Entry::Configure { .. }))) {
+        let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(entry) if entry.configuration().is_some())) {
             let client = self.clone();
             let encoded = spawn_blocking(move || client.encode_append::<Infallible>(request)).await;
             encoded.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))?

@@ -12,7 +12,7 @@ use tokio::time::{Instant as Deadline, timeout, timeout_at};
 
 use super::{CallError, Inner, StateMachine, Types, lane_for};
 use crate::panics::Panicked;
-use shimai_cluster::state::log_command::check_proposal;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Entry, LeaderId, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
@@ -101,6 +101,7 @@ impl Inner {
     }
 
     pub(crate) async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
+        let entry = StoredEntry::from(entry);
         let deadline = Deadline::now() + PROPOSAL_TIMEOUT;
         let mut leadership = self.channels.leadership.subscribe();
         loop {
@@ -129,7 +130,7 @@ impl Inner {
     pub(super) async fn propose_to(
         &self,
         node: &str,
-        entry: &Entry,
+        entry: &StoredEntry,
     ) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
         let body = serde_json::to_vec(entry).map_err(|error| unknown(&error))?;
@@ -141,14 +142,14 @@ impl Inner {
     }
 
     /// Commits an entry as the leader, with a timeout. Also returns its log index.
-    pub(super) async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+    pub(super) async fn propose_here(&self, entry: StoredEntry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_TIMEOUT:?}"));
         timeout(PROPOSAL_TIMEOUT, self.write_checked(entry)).await.map_err(late)?
     }
 
-    pub(super) async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+    pub(super) async fn write(&self, entry: StoredEntry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         // Members of earlier releases decode no other error that has a text.
-        check_proposal(&entry).map_err(|error| ProposeError::Unknown(error.to_string()))?;
+        entry.check().map_err(|error| ProposeError::Unknown(error.to_string()))?;
         // The trial takes a lock that Raft needs, so a thread of lower priority must not run it. The set cancels the task with this call.
         let mut task = JoinSet::new();
         task.spawn_on(boxed(try_and_append(self.raft.clone(), self.machine.clone(), entry)), &self.runtime);
@@ -164,7 +165,7 @@ impl Inner {
 async fn try_and_append(
     raft: Raft<Types>,
     machine: StateMachine,
-    entry: Entry,
+    entry: StoredEntry,
 ) -> Result<(u64, Result<(), Refusal>), ProposeError> {
     // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
     // outcome.

@@ -6,21 +6,22 @@
 use std::collections::BTreeSet;
 
 use super::{Inner, ProposeError, ballots};
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Entry, Refusal};
 use shimai_io::watched::Watched;
 
 impl Inner {
     /// Like [`write`](Self::write), with the check. Earlier releases decode no new refusal, so [`Refusal::Staying`] means that
     /// the member is active, and [`Refusal::Last`] that the quorum needs its vote.
-    pub(super) async fn write_checked(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        let Entry::Admit { node, member } = &entry else { return self.write(entry).await };
+    pub(super) async fn write_checked(&self, entry: StoredEntry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+        let Entry::Admit { node, member } = entry.undecoded() else { return self.write(entry).await };
         if self.state.current().members.get(node).is_none_or(|known| known.number == member.number) {
             return self.write(entry).await;
         }
         let _turn = self.voter_changes.lock().await;
         let next = self.index.current().map_or(0, |applied| applied + 1);
         // An admission with an unknown outcome may yet make another store obsolete.
-        let is_pending = self.log.any_since(next, |it| matches!(it, Entry::Admit { .. }));
+        let is_pending = self.log.any_since(next, |it| matches!(it.undecoded(), Entry::Admit { .. }));
         if is_pending || !self.channels.leadership.current().is_ours() {
             return Err(ProposeError::NotLeader);
         }

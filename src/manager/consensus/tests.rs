@@ -400,7 +400,7 @@ fn non_member_cannot_send_member_requests_or_downgrade_tls() {
     let nodes = cluster(&PAIR[..1]);
     let address = nodes[0].address;
     let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Timestamp(0) });
-    let body = serde_json::to_vec(&forged).unwrap();
+    let body = serde_json::to_vec(&StoredEntry::from(forged)).unwrap();
     let request_frame =
         |topic: &str| Frame { id: 0, kind: FrameKind::Request, topic: topic.into(), body: body.clone() };
     let connect = async |client| {

@@ -185,7 +185,7 @@ impl Inner {
                 None => {}
                 Some(VoterStep::Dismiss(node)) => {
                     // If the outcome is unknown, the next iteration shows it.
-                    let _ = self.propose_here(Entry::Dismiss { node }).await;
+                    let _ = self.propose_here(Entry::Dismiss { node }.into()).await;
                 }
                 Some(VoterStep::Change(change)) => {
                     tracing::info!("changing the voters: {change:?}");

@@ -10,7 +10,7 @@ use crate::alerts::{AlertFailures, Alerts, local_time};
 use shimai_cluster::report::alert::{AlertEvent, new_events};
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::history::Report;
-use shimai_cluster::state::log_command::is_reserved_attribute;
+use shimai_cluster::state::is_reserved_attribute;
 use shimai_cluster::state::{ClusterState, MemberKind};
 
 /// Tracks which events this node has raised alerts for.

@@ -54,7 +54,6 @@ use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{Grantee, LeaseTiming, Renewal};
 use shimai_cluster::state::history::Report;
-use shimai_cluster::state::log_command::changes_timeouts;
 use shimai_cluster::state::planned_stop::is_active;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
@@ -391,7 +390,7 @@ impl MemberTask {
     }
 
     fn check_unapplied_timeouts(&mut self) {
-        self.controller.set_has_unapplied_timeouts(self.consensus.is_pending(changes_timeouts));
+        self.controller.set_has_unapplied_timeouts(self.consensus.has_pending_timeouts());
         // A change that was applied a moment ago is no longer pending.
         self.state = self.consensus.latest();
     }

@@ -172,9 +172,8 @@ impl MemberTask {
             self.two_node.shutdown_reported_at.is_none() && !self.two_node.is_replacing_peer && !self.has_store_failed()
         })?;
         let disk = self.quorum_disk();
-        let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
         match disk {
-            _ if self.consensus.is_pending(changes_it) => None,
+            _ if self.consensus.has_pending_configuration(|it| it.tiebreakers.disk.as_ref() != disk) => None,
             Some(_) => Some(FailoverMethod::Register),
             None => self.two_node.can_power_off.then_some(FailoverMethod::Fencing),
         }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::journal::{Journal, LogChange, LogEntry, VmGeneration};
 use super::{LogShared, Types, create_folder, directory, lock_folder, vm_generation};
 use shimai_cluster::commands::limits::element_count;
-use shimai_cluster::state::Entry;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::task::spawn_blocking;
 
@@ -70,7 +70,7 @@ impl LogStore {
     }
 
     /// Whether any entry from `index` on matches `matches`.
-    pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&Entry) -> bool) -> bool {
+    pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&StoredEntry) -> bool) -> bool {
         let log = self.shared.log.lock();
         log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if matches(entry)))
     }
@@ -169,8 +169,8 @@ impl LogShared {
 /// The size with which an entry counts towards a batch.
 fn batch_bytes(entry: &LogEntry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(Entry::Configure { revision, .. })
-            if element_count(&revision.configuration) > ELEMENTS_MEASURED_MAX =>
+        EntryPayload::Normal(change)
+            if change.configuration().is_some_and(|it| element_count(it) > ELEMENTS_MEASURED_MAX) =>
         {
             BATCH_BYTES_MAX
         }

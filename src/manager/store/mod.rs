@@ -38,6 +38,7 @@ use end_mark::{EndMark, MarkState as Mark};
 pub(crate) use journal::StoreHeader;
 use journal::{Journal, LogChange, LogEntry, MemoryLog};
 pub(crate) use log::LogStore;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::random::random_u64;
@@ -52,7 +53,7 @@ pub(crate) const UNVERIFIED_FILE: &str = "unverified";
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
     pub(crate) Types:
-        D = Entry,
+        D = StoredEntry,
         R = Result<(), Refusal>,
         NodeId = u64,
         Node = EmptyNode,
@@ -281,7 +282,7 @@ fn sole_voter_changes(number: u64, term: u64, index: u64, entries: Vec<Entry>) -
     let leader = CommittedLeaderId::new(term + 1, number);
     let membership = Membership::new(vec![BTreeSet::from([number])], None);
     let payloads = std::iter::once(EntryPayload::Membership(membership));
-    let payloads = payloads.chain(entries.into_iter().map(EntryPayload::Normal));
+    let payloads = payloads.chain(entries.into_iter().map(|entry| EntryPayload::Normal(entry.into())));
     let append = |(index, payload)| LogChange::Append(LogEntry { log_id: LogId::new(leader, index), payload });
     let vote = LogChange::Vote(Vote::new(term + 1, number));
     std::iter::once(vote).chain((index..).zip(payloads).map(append)).collect()

@@ -22,6 +22,7 @@ use super::snapshot::{SnapshotFile, SnapshotImage};
 use super::trial::Trial;
 use super::{StoreError, Types, from_json};
 use crate::panics::{Panicked, contain};
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::writer::StateWriter;
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::exit_helper::KeepLocks;
@@ -132,7 +133,7 @@ impl StateMachine {
     }
 
     /// Fails if applying an entry would panic. `leader` appends the entries in the order of these calls.
-    pub(crate) fn try_entry(&self, leader: LeaderId, entry: &Entry) -> Result<(), Panicked> {
+    pub(crate) fn try_entry(&self, leader: LeaderId, entry: &StoredEntry) -> Result<(), Panicked> {
         self.trial.lock().run(&self.state.current(), leader, entry)
     }
 
@@ -172,7 +173,9 @@ impl StateMachine {
                 EntryPayload::Normal(change) => {
                     let leader = entry.log_id.leader_id;
                     let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let reply = contain(|| writer.apply(&mut state, by, &change))
+                    trial.on_applied(by, &change);
+                    let apply = || change.decode(&state).map(|change| (writer.apply(&mut state, by, &change), change));
+                    let (reply, change) = contain(apply)
                         .map_err(|Panicked(why)| {
                             apply_error(
                                 entry.log_id,
@@ -180,7 +183,6 @@ impl StateMachine {
                             )
                         })?
                         .map_err(|error| apply_error(entry.log_id, &error))?;
-                    trial.on_applied(by, &change);
                     applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
                     reply
                 }

@@ -52,7 +52,7 @@ impl StoppedStore {
         let next = machine.index().current().map_or(0, |applied| applied + 1);
         for (_, entry) in log.entries.range(next..) {
             let (leader, EntryPayload::Normal(change)) = (entry.log_id.leader_id, &entry.payload) else { continue };
-            if let Err(error) = state.try_apply(LeaderId { term: leader.term, member: leader.node_id }, change) {
+            if let Err(error) = change.apply_to(&mut state, LeaderId { term: leader.term, member: leader.node_id }) {
                 return Err(StoreError::Damaged { path: path.display().to_string(), what: error.to_string() });
             }
         }

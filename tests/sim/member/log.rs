@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use shimai_cluster::state::history::Report;
+use shimai_cluster::state::stored::StoredEntry;
 use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
 
 use super::HostId;
@@ -42,7 +43,10 @@ impl CommittedLog {
     pub(crate) fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
         let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
         let is_change = match &slot.payload {
-            Payload::Command(entry) => Arc::make_mut(&mut state).apply(slot.by, entry).is_ok(),
+            Payload::Command(entry) => {
+                let applied = StoredEntry::from(entry.clone()).apply_to(Arc::make_mut(&mut state), slot.by);
+                applied.expect("the entry decodes").is_ok()
+            }
             Payload::Blank | Payload::Voters(_) => false,
         };
         self.entries.push(slot);
@@ -92,8 +96,10 @@ impl CommittedLog {
     }
 }
 
+/// Describes an entry as the log stores it.
 pub(crate) fn describe_entry(entry: &Entry) -> String {
-    match entry {
+    let stored = StoredEntry::from(entry.clone());
+    match stored.undecoded() {
         Entry::Configure { revision, .. } => revision.sentence.clone(),
         Entry::Report(Report::Operation { node, service, record, .. }) => {
             format!(
@@ -102,6 +108,6 @@ pub(crate) fn describe_entry(entry: &Entry) -> String {
             )
         }
         Entry::Grant { entry, .. } => format!("{entry:X?}"),
-        _ => format!("{entry:?}"),
+        other => format!("{other:?}"),
     }
 }

@@ -23,7 +23,6 @@ use shimai_cluster::execution::in_flight::LatestTransition;
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::fencing::report::Confirmation;
 use shimai_cluster::grants::{FailoverMethod, TwoNodeAction, TwoNodeEvent};
-use shimai_cluster::state::log_command::changes_timeouts;
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai_cluster::status::Timestamp;
 use shimai_model::time::Instant;
@@ -348,7 +347,7 @@ impl<S: Environment> Member<S> {
     fn check_unapplied_timeouts(&mut self) {
         let mut unapplied = self.raft.store.log.iter().skip(self.applied).take_while(|_| self.leader_term.is_some());
         let has_change =
-            unapplied.any(|slot| matches!(&slot.payload, Payload::Command(entry) if changes_timeouts(entry)));
+            unapplied.any(|slot| matches!(&slot.payload, Payload::Command(entry) if entry.changes_timeouts()));
         self.controller.set_has_unapplied_timeouts(has_change);
     }
 

@@ -74,7 +74,7 @@ impl Cluster {
         let claim = HolderClaim { epoch: record.epoch, incarnation, version: record.version };
         let number = self.state.grants.copies("data").unwrap().number;
         let entry = CopyEntry::GenerationStored { claim, number, nodes: [node.to_owned()].into() };
-        assert!(self.apply(&entry.to_entry("data", "a")));
+        assert!(self.apply(&Entry::Copies { proposer: "a".into(), resource: "data".into(), entry }));
         self.finish();
     }
 

@@ -49,7 +49,7 @@ fn published_states_are_exact_and_are_not_copied_while_readers_lag() {
         copies += usize::from(state.name.capacity() == 0);
         state.name.reserve(1);
         let by = LeaderId::default();
-        assert_eq!(writer.apply(&mut state, by, &entry).unwrap(), expected.apply(by, &entry));
+        assert_eq!(writer.apply(&mut state, by, &entry), expected.apply(by, &entry));
         assert!(state == expected, "after entry {index}");
         assert_eq!(cursors[0].advance(&state), cursors[1].advance(&expected));
         catalogs.insert(std::ptr::from_ref(state.catalog()));

@@ -156,7 +156,7 @@ fn every_published_state_has_the_removal_of_a_transaction() {
     let (entry, _) = cluster.forced_leave("c");
     let mut writer = StateWriter::default();
     let mut state = writer.begin(Arc::new(cluster.state));
-    writer.apply(&mut state, LeaderId::default(), &entry).unwrap().unwrap();
+    writer.apply(&mut state, LeaderId::default(), &entry).unwrap();
     // This state is the first one again, after it has repeated the entry.
     let next = writer.begin(Arc::new(state.clone()));
     assert!(next.leaving.contains("c") && next == state);
@@ -166,7 +166,7 @@ fn every_published_state_has_the_removal_of_a_transaction() {
 fn stored_transaction_of_level_5_keeps_every_field_and_its_effect() {
     let stored = include_str!("../../../../tests/compat/fixtures/reviewed-transaction.json");
     samples::assert_survives::<Transaction>("reviewed-transaction.json", stored.as_bytes());
-    let carrier = Report::Attribute { node: "a".into(), name: CATALOG_ATTRIBUTE.into(), value: Some(stored.into()) };
+    let carrier = Report::Attribute { node: "a".into(), name: "#catalog".into(), value: Some(stored.into()) };
     let mut cluster = Cluster::new();
     assert!(cluster.apply(&Entry::Report(carrier)));
     assert_eq!(cluster.state.required_level(), MINIMUM_LEVEL);

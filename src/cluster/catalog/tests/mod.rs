@@ -36,6 +36,7 @@ use super::*;
 use crate::grants::{GrantEntry, Grantee, HolderClaim};
 use crate::state::ClusterState;
 use crate::state::history::Report;
+use crate::state::stored::StoredEntry;
 use crate::state::{Entry, Incarnation, LeaderId, Member, MemberKind};
 use crate::status::Timestamp;
 use shimai_model::Error;
@@ -91,8 +92,9 @@ impl Cluster {
         cluster
     }
 
+    /// Applies an entry as a member does, from its stored form.
     fn apply(&mut self, entry: &Entry) -> bool {
-        self.state.apply(LeaderId::default(), entry).is_ok()
+        StoredEntry::from(entry.clone()).apply_to(&mut self.state, LeaderId::default()).unwrap().is_ok()
     }
 
     /// Adds a node, or replaces it with a new machine.

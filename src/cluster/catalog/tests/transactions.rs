@@ -27,14 +27,14 @@ fn transaction_applies_once_and_leaves_no_trace_of_its_carrier() {
                 edit.configure("resource create web Dummy", "two\nlines").unwrap();
             }
         });
-        assert_eq!(matches!(entry, Entry::Configure { .. }), configures);
+        assert_eq!(matches!(entry, Entry::Transaction { revision: Some(_), .. }), configures);
         assert!(can_apply(&cluster.state, &entry) && cluster.apply(&entry));
         let applied = cluster.state.clone();
         assert!(!can_apply(&applied, &entry) && !cluster.apply(&entry));
         assert_eq!(cluster.state, applied);
         assert!(applied.catalog().has_applied(cluster.edits) && applied.catalog().pools.contains_key("fast"));
         let json = serde_json::to_string(&applied).unwrap();
-        assert!(!json.contains(CATALOG_ATTRIBUTE), "{json}");
+        assert!(!json.contains("#catalog"), "{json}");
         assert_eq!(serde_json::from_str::<ClusterState>(&json).unwrap(), applied);
     }
 }
@@ -112,7 +112,7 @@ fn entry_has_only_the_changed_resources() {
     let mut cluster = Cluster::new();
     cluster.configure("resource create one Dummy\nresource create two Dummy");
     let entry = proposal(&mut cluster, |edit| edit.configure("resource create web Dummy", "test").unwrap());
-    assert!(matches!(&entry, Entry::Configure { revision, .. } if revision.configuration.services.len() == 1));
+    assert!(matches!(&entry, Entry::Transaction { revision: Some(it), .. } if it.1.configuration.services.len() == 1));
     assert!(cluster.apply(&entry));
     let services = &cluster.state.configuration().unwrap().services;
     assert_eq!(services.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["one", "two", "web"]);

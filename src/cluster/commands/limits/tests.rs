@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::configuration::OrderConstraint;
+use crate::state::stored::StoredEntry;
 use crate::state::{Entry, Revision};
 use crate::status::{NodeStatus, OperationRecord, Timestamp};
 
@@ -65,7 +66,8 @@ fn every_accepted_rule_can_be_decoded_with_the_default_nesting_limit() {
         if check_change(None, &configuration).is_ok() {
             accepted += 1;
             // The log and Raft's messages wrap an entry in fewer than eight levels.
-            let entry = serde_json::to_string(&Entry::Configure { from: 0, revision: revision(0, configuration) });
+            let entry = Entry::Configure { from: 0, revision: revision(0, configuration) };
+            let entry = serde_json::to_string(&StoredEntry::from(entry));
             let wrapped = format!("[[[[[[[[{}]]]]]]]]", entry.unwrap());
             assert!(serde_json::from_str::<serde_json::Value>(&wrapped).is_ok(), "{levels}");
         }

@@ -49,11 +49,11 @@ impl Fixture {
         });
         assert!(self.tracker.next_deadline().is_none_or(|deadline| deadline > self.now));
         let Some(TrackerAction::Propose(entry)) = action else { return action.map_or("", |_| "release").into() };
-        match (&*entry, CopyEntry::from_entry(&entry)) {
-            (Entry::Grant { entry: GrantEntry::Drop { node, .. }, .. }, _) => format!("drop {node}"),
-            (Entry::Grant { entry: GrantEntry::Count { replica, .. }, .. }, _) => format!("count {}", replica.node),
-            (_, Some((_, CopyEntry::MergeSlots { .. }))) => "merge".into(),
-            (_, Some((_, CopyEntry::GenerationStored { number, nodes, .. }))) => {
+        match &*entry {
+            Entry::Grant { entry: GrantEntry::Drop { node, .. }, .. } => format!("drop {node}"),
+            Entry::Grant { entry: GrantEntry::Count { replica, .. }, .. } => format!("count {}", replica.node),
+            Entry::Copies { entry: CopyEntry::MergeSlots { .. }, .. } => "merge".into(),
+            Entry::Copies { entry: CopyEntry::GenerationStored { number, nodes, .. }, .. } => {
                 format!("stored {number} on {nodes:?}")
             }
             _ => panic!("{entry:?}"),

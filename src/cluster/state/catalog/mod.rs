@@ -32,8 +32,8 @@ pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries}
 pub(crate) use snapshot::SnapshotHold;
 pub use snapshot::{PendingClone, Snapshot, SnapshotPart, SnapshotState};
 pub use transaction::{
-    CATALOG_ATTRIBUTE, CATALOG_LEVEL, GrantChange, MEMBERS_LEVEL, MINIMUM_LEVEL, REVIEW_LEVEL, SAFE_DEFAULTS_LEVEL,
-    SAFETY_LEVEL, can_apply,
+    CATALOG_LEVEL, GrantChange, MEMBERS_LEVEL, MINIMUM_LEVEL, REVIEW_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL,
+    can_apply,
 };
 pub use types::{
     Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Mount, MountState, OldData, Pool, PoolKind, PoolUsage,

@@ -1,7 +1,7 @@
 //! One change of the catalog as a log entry, and how every member applies it.
 //!
-//! `log_command` encodes the transaction. Applying it is a compare-and-swap without any policy, so a later release can change every
-//! decision without changing the result of an entry.
+//! Applying a transaction is a compare-and-swap without any policy, so a later release can change every decision without changing
+//! the result of an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +12,11 @@ use super::members::MemberRecord;
 use super::reported::ReportedProblem;
 use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::changes::ChangedKey;
-use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::timeouts::Timeouts;
 use crate::state::voting::VotingChange;
 use crate::state::{ClusterState, Entry, Incarnation, Revision};
 use shimai_model::copies::CopySet;
-
-/// The name of the node attribute that carries a transaction. The attribute is never stored.
-pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
 /// The version of the catalog's format that this program applies.
 pub const CATALOG_LEVEL: u32 = 6;
@@ -88,7 +84,7 @@ pub enum GrantChange {
 /// The changed records of the catalog, with the versions that the change is based on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Transaction {
+pub struct Transaction {
     pub(crate) id: u64,
     /// The version of the catalog that the change is based on.
     pub(crate) base: u64,
@@ -189,13 +185,13 @@ impl Transaction {
     }
 
     /// Applies a transaction that [`fits`](Self::fits).
-    pub(crate) fn apply(self, state: &mut ClusterState) {
+    pub(crate) fn apply(&self, state: &mut ClusterState) {
         self.changed_keys(state).into_iter().for_each(|key| state.grants.changes.record(key));
         for (resource, _, change) in &self.grants {
             let members = &state.members;
             state.grants.change(resource, change, |node| members.get(node)?.incarnation);
         }
-        state.leaving.extend(self.leaving);
+        state.leaving.extend(self.leaving.clone());
         self.voting.iter().for_each(|change| change.apply(state));
         self.timeouts.into_iter().for_each(|value| state.change_timeouts(value));
         state.grants.raise_level(self.level);
@@ -210,20 +206,20 @@ impl Transaction {
         }
         let is_replaced = |id| self.removed_requests.contains(&id) || self.requests.iter().any(|it| it.id == id);
         catalog.requests.retain(|record| !is_replaced(record.id));
-        catalog.requests.extend(self.requests);
-        if let Some(daemons) = self.stopped_daemons {
-            catalog.stopped_daemons = daemons;
+        catalog.requests.extend_from_slice(&self.requests);
+        if let Some(daemons) = &self.stopped_daemons {
+            catalog.stopped_daemons.clone_from(daemons);
         }
-        if let Some(volumes) = self.gone_volumes {
-            catalog.gone_volumes = volumes;
+        if let Some(volumes) = &self.gone_volumes {
+            catalog.gone_volumes.clone_from(volumes);
         }
-        update(&mut catalog.members, self.members);
-        update(&mut catalog.export_clients, self.export_clients);
-        update(&mut catalog.reported, self.reported);
-        update(&mut catalog.pools, self.pools);
-        update(&mut catalog.volumes, self.volumes);
+        update(&mut catalog.members, &self.members);
+        update(&mut catalog.export_clients, &self.export_clients);
+        update(&mut catalog.reported, &self.reported);
+        update(&mut catalog.pools, &self.pools);
+        update(&mut catalog.volumes, &self.volumes);
         catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));
-        catalog.tombstones.extend(self.added_tombstones.into_iter().map(|tombstone| (tombstone.disk.id, tombstone)));
+        catalog.tombstones.extend(self.added_tombstones.iter().map(|it| (it.disk.id, it.clone())));
     }
 }
 
@@ -231,23 +227,21 @@ impl Transaction {
 /// that does not has either been applied already or never will be.
 #[must_use]
 pub fn can_apply(state: &ClusterState, entry: &Entry) -> bool {
-    let Ok(LogCommand::Catalog { transaction, revision }) = LogCommand::decode(entry, state.required_level()) else {
-        return false;
-    };
+    let Entry::Transaction { transaction, revision, .. } = entry else { return false };
     transaction.fits(state)
         && transaction.leaving.iter().all(|node| state.check_removal(node).is_ok())
-        && revision.is_none_or(|revision| revision.0 == state.revision())
+        && revision.as_ref().is_none_or(|revision| revision.0 == state.revision())
 }
 
 pub(crate) fn grant_version(state: &ClusterState, resource: &str) -> u64 {
     state.grants.record(resource).map_or(0, |record| record.version)
 }
 
-fn update<T>(records: &mut BTreeMap<String, T>, changes: BTreeMap<String, Option<T>>) {
+fn update<T: Clone>(records: &mut BTreeMap<String, T>, changes: &BTreeMap<String, Option<T>>) {
     for (name, record) in changes {
         match record {
-            Some(record) => records.insert(name, record),
-            None => records.remove(&name),
+            Some(record) => records.insert(name.clone(), record.clone()),
+            None => records.remove(name),
         };
     }
 }

@@ -15,14 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::record::{
     ForcedGrant, GenerationChain, GrantEntry, GrantRefusal, Grantee, HolderClaim, Record, check_latest,
 };
-use crate::state::catalog::CATALOG_LEVEL;
-use crate::state::log_command::LogCommand;
-use crate::state::{Entry, Incarnation, LeaderId};
+use crate::state::{Incarnation, LeaderId};
 use shimai_model::copies::{CopyGenerations, CopySet};
 use shimai_model::mutants::Mutant;
-
-/// The name of the node attribute that carries a [`CopyEntry`]. The attribute is never stored.
-pub const COPIES_ATTRIBUTE: &str = "#copies";
 
 /// What the cluster log records about a multi-copy resource, beside its [`Record`]. Both share the record's version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,23 +65,6 @@ pub enum CopyEntry {
         /// The proposing holder.
         claim: HolderClaim,
     },
-}
-
-impl CopyEntry {
-    /// The log entry that carries this change of `resource`, proposed by `node`. The released [`Entry`] cannot gain a variant.
-    #[must_use]
-    pub fn to_entry(&self, resource: &str, node: &str) -> Entry {
-        LogCommand::Copies { resource: resource.into(), entry: self.clone() }.encode(node)
-    }
-
-    /// The resource and the change that a log entry carries. `None` for any other entry.
-    #[must_use]
-    pub fn from_entry(entry: &Entry) -> Option<(String, Self)> {
-        match LogCommand::decode(entry, CATALOG_LEVEL) {
-            Ok(LogCommand::Copies { resource, entry }) => Some((resource, entry)),
-            _ => None,
-        }
-    }
 }
 
 impl CopyRecord {

@@ -5,5 +5,5 @@ pub(crate) mod reach;
 pub(crate) mod record;
 pub(crate) mod removed;
 
-pub use copies::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
+pub use copies::{CopyEntry, CopyRecord};
 pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};

@@ -38,7 +38,7 @@ fn store_passes_the_openraft_storage_suite() {
 fn state_machine_stops_at_a_transaction_of_a_later_release() {
     let (name, value) = ("#catalog".into(), Some(r#"{"id":1,"level":99}"#.into()));
     let report = shimai_cluster::state::history::Report::Attribute { node: "a".into(), name, value };
-    let later = LogEntry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Entry::Report(report)) };
+    let later = LogEntry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Entry::Report(report).into()) };
     run(async {
         let (_dir, _log, mut machine) = Builder.build().await.unwrap();
         let error = machine.apply([later, entry(1, 2)]).await.unwrap_err();
@@ -53,8 +53,8 @@ fn state_machine_stops_with_an_error_at_an_entry_that_panics() {
     let entries = [(1, Entry::Found { name: "c".into(), charter }), (2, Entry::Rewrite { charter, dead: None })];
     run(async {
         let (_dir, _log, mut machine) = Builder.build().await.unwrap();
-        let entries =
-            entries.map(|(index, entry)| LogEntry { log_id: log_id(1, index), payload: EntryPayload::Normal(entry) });
+        let entries = entries
+            .map(|(index, entry)| LogEntry { log_id: log_id(1, index), payload: EntryPayload::Normal(entry.into()) });
         let error = machine.apply(entries).await.unwrap_err();
         assert!(error.to_string().contains("overflow"), "{error}");
         assert_eq!(machine.applied_state().await.unwrap().0, None);
@@ -88,7 +88,7 @@ fn log_id(term: u64, index: u64) -> LogId<u64> {
 
 fn entry(term: u64, index: u64) -> LogEntry {
     let change = Entry::Leave { node: format!("node {index} of {term}") };
-    LogEntry { log_id: log_id(term, index), payload: EntryPayload::Normal(change) }
+    LogEntry { log_id: log_id(term, index), payload: EntryPayload::Normal(change.into()) }
 }
 
 /// Builds a store with a few operations. Also returns the file's length and contents after each one.

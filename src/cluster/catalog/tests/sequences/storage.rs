@@ -201,7 +201,7 @@ impl Model {
         let incarnation = record.holder.as_ref().unwrap().incarnation;
         let claim = HolderClaim { epoch: record.epoch, incarnation, version: record.version };
         let entry = CopyEntry::GenerationStored { claim, number: copies.number, nodes: [node.to_owned()].into() };
-        self.cluster.apply(&entry.to_entry(name, "a"));
+        self.cluster.apply(&Entry::Copies { proposer: "a".into(), resource: name.into(), entry });
     }
 
     /// Checks the contents for a new mount, takes the requested snapshots, and lets the clients of exports connect.

@@ -5,7 +5,8 @@ use crate::catalog::Edit;
 use crate::sample::Sample;
 use crate::state::catalog::GrantChange;
 use crate::state::history::Report;
-use crate::state::{ClusterState, Refusal};
+use crate::state::stored::StoredEntry;
+use crate::state::{ClusterState, Entry, Refusal};
 use crate::status::Timestamp;
 use shimai_model::copies::{CopyHost, DiskMatch};
 
@@ -19,9 +20,13 @@ fn held_by_a(hosts: &str, minimum: u8, in_sync: &str) -> Sample {
     sample
 }
 
+fn copy_entry(resource: &str, entry: CopyEntry) -> Entry {
+    Entry::Copies { proposer: "a".into(), resource: resource.into(), entry }
+}
+
 fn store(sample: &mut Sample, number: u64, nodes: &str) -> Result<(), Refusal> {
     let entry = CopyEntry::GenerationStored { claim: sample.claim(), number, nodes: names(nodes) };
-    sample.apply(&entry.to_entry("data", "a"))
+    sample.apply(&copy_entry("data", entry))
 }
 
 fn refused(refusal: GrantRefusal) -> Result<(), Refusal> {
@@ -37,7 +42,7 @@ fn cluster_without_multi_copy_volumes_stores_no_new_key() {
     edit.change_grant("data", GrantChange::Seed { nodes: names("a b"), generation: 8 });
     let entry = edit.into_entry(1, "a").unwrap();
     state.apply(LeaderId::default(), &entry).unwrap();
-    let json = serde_json::to_string(&(&entry, &state.grants)).unwrap();
+    let json = serde_json::to_string(&(StoredEntry::from(entry), &state.grants)).unwrap();
     assert!(!json.contains("copies"), "{json}");
 }
 
@@ -165,13 +170,13 @@ fn first_force_sets_the_base_and_waives_the_minimum_until_it_is_reached() {
 #[test]
 fn slot_merge_begins_a_generation_once_and_is_not_stored_as_an_attribute() {
     let mut sample = held_by_a("a b c", 2, "a b c");
-    let entry = CopyEntry::MergeSlots { claim: sample.claim() }.to_entry("data", "a");
+    let entry = copy_entry("data", CopyEntry::MergeSlots { claim: sample.claim() });
     sample.apply(&entry).unwrap();
     assert!(sample.apply(&entry).is_err());
     let copies = sample.copies();
     assert_eq!((copies.number, copies.merge_number, copies.merge_epoch), (2, 2, sample.record().epoch));
-    assert_eq!(sample.state.attribute("a", COPIES_ATTRIBUTE), None);
-    let other = CopyEntry::MergeSlots { claim: sample.claim() }.to_entry("other", "a");
+    assert_eq!(sample.state.attribute("a", "#copies"), None);
+    let other = copy_entry("other", CopyEntry::MergeSlots { claim: sample.claim() });
     assert_eq!(sample.apply(&other), refused(GrantRefusal::NotHolder));
 }
 
@@ -182,7 +187,7 @@ fn hour_of_generations_keeps_the_state_small_and_an_absent_copy_current() {
     let size = |sample: &Sample| serde_json::to_string(&sample.state).unwrap().len();
     let (before, first) = (size(&sample), sample.copies().generations(sample.record()).current(0));
     for number in 2..400 {
-        let entry = CopyEntry::Advance { claim: sample.claim() }.to_entry("data", "a");
+        let entry = copy_entry("data", CopyEntry::Advance { claim: sample.claim() });
         sample.apply(&entry).unwrap();
         store(&mut sample, number, "a b").unwrap();
     }
@@ -257,16 +262,17 @@ fn stored_entries_apply_and_give_the_stored_record() {
     let fixture = include_str!("../../../../../tests/compat/fixtures/multi-copy-record.json");
     let mut fixture: Value = serde_json::from_str(fixture).unwrap();
     let carrier = |name: &str, value: &Value| {
-        Entry::Report(Report::Attribute { node: "alpha".into(), name: name.into(), value: Some(value.to_string()) })
+        let value = Some(value.to_string());
+        StoredEntry::from(Entry::Report(Report::Attribute { node: "alpha".into(), name: name.into(), value }))
     };
     let (mut state, by, incarnation) =
         (ClusterState::default(), LeaderId::default(), Incarnation { counter: 1, random: 1 });
-    state.apply(by, &carrier("#catalog", &fixture["transaction"])).unwrap();
+    carrier("#catalog", &fixture["transaction"]).apply_to(&mut state, by).unwrap().unwrap();
     let grantee = Grantee { node: "alpha".into(), incarnation };
     let grant = GrantEntry::Grant { grantee, after: 1, generations: BTreeMap::new(), judged: None };
     state.grants.apply(by, "data", &grant, |_| Some(incarnation)).unwrap();
     for entry in fixture["entries"].as_array().unwrap() {
-        state.apply(by, &carrier("#copies", entry)).unwrap();
+        carrier("#copies", entry).apply_to(&mut state, by).unwrap().unwrap();
     }
     fixture["record"]["set"] = fixture["transaction"]["grants"][1][2]["set-copies"]["set"].clone();
     let stored = serde_json::to_value(&state).unwrap();
