@@ -6,7 +6,7 @@ use crate::rust_text::{code_of, without_tests};
 /// The code whose input has no other form than text.
 const EXCEPTIONS: &[&str] = &[
     // The stored form of a storage event.
-    "src/cluster/state/timeline/storage.rs",
+    "src/cluster/state/stored/event.rs",
     // A handler that release 0.2.0 has stored in definitions.
     "src/daemon/host/config_files.rs",
     // The commands and the output of other programs.

@@ -286,7 +286,7 @@ impl ScenarioRunner<'_> {
 /// Succeeds if the timeline shows a failure, followed by a start of `service`. A dependent check may be the first to
 /// detect the failure.
 fn check_recovered(events: &[TimelineEvent], service: &str) -> anyhow::Result<()> {
-    let Some(failure) = events.iter().position(|it| it.kind == EventKind::Failed) else {
+    let Some(failure) = events.iter().position(|it| it.kind.is_failure()) else {
         bail!("no failure of {service} was detected: the fault had no effect, or no monitor detects it")
     };
     let is_start = |it: &TimelineEvent| it.kind == EventKind::Started && it.services == [service];

@@ -128,7 +128,7 @@ fn all_help_is_translated() {
 /// Users' monitoring matches these phrases too.
 #[test]
 fn the_japanese_phrases_of_the_timeline_stay_as_they_are() {
-    let all = EventKind::ALL.map(|kind| {
+    let all = EventKind::NON_STORAGE.map(|kind| {
         let services = vec!["S".into(), "T".into()];
         TimelineEvent {
             number: 1,

@@ -28,7 +28,7 @@ use super::{
     volume_service,
 };
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
@@ -115,7 +115,7 @@ pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
             edit.retire(&node, disk, Cause::NeverUsed);
         }
     }
-    edit.event(StorageKind::OperationUndone, name, node, reason);
+    edit.event(EventKind::OperationUndone, name, node, reason);
 }
 
 /// The copies that an operation has built.
@@ -183,7 +183,7 @@ fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation:
         return undo(edit, name, &node_list(&volume), &error.message);
     }
     seed_grant(edit, name, &volume, operation, volume.is_multi_copy.then(|| single_site(&volume.copies)));
-    edit.event(StorageKind::VolumeCreated, name, &node_list(&volume), &format_size(volume.size));
+    edit.event(EventKind::VolumeCreated, name, &node_list(&volume), &format_size(volume.size));
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
@@ -240,7 +240,7 @@ fn commit_rollback(
             true => _ = saved.parts.insert(node, ready_part(copy.disk)),
             // After `cluster rebuild`, no disk is known to be the best one.
             false if worth_saving.is_empty() && !copy.disk.is_unbuilt() => {
-                edit.event(StorageKind::DiskKept, name, &node, &copy.disk.path);
+                edit.event(EventKind::DiskKept, name, &node, &copy.disk.path);
             }
             false => edit.retire_copy(name, &volume, &node, &copy),
         }
@@ -256,7 +256,7 @@ fn commit_rollback(
     replace_contents(edit, &mut volume);
     let set = copy_set(edit.state, name).cloned();
     seed_grant(edit, name, &volume, operation, set);
-    edit.event(StorageKind::RolledBack, name, &node_list(&volume), snapshot);
+    edit.event(EventKind::RolledBack, name, &node_list(&volume), snapshot);
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
@@ -347,7 +347,7 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     if let Some(pool) = pool.filter(|pool| volume.copies.values().all(|copy| copy.disk.pool.as_ref() == Some(pool))) {
         volume.pool.clone_from(pool);
     }
-    edit.event(StorageKind::DiskReplaced, name, node, "");
+    edit.event(EventKind::DiskReplaced, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
@@ -374,6 +374,6 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
     let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
     let parts = volume.snapshots.values().flat_map(Snapshot::disks).map(|(node, disk)| (node.to_owned(), disk.clone()));
     copies.chain(parts).for_each(|(node, disk)| edit.retire(&node, disk, Cause::Deleted));
-    edit.event(StorageKind::VolumeDeleted, name, &nodes, "");
+    edit.event(EventKind::VolumeDeleted, name, &nodes, "");
     edit.catalog.volumes.remove(name);
 }

@@ -28,7 +28,7 @@ use super::{
     is_leaving, is_online, resources,
 };
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
@@ -133,7 +133,7 @@ pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, o
         Some(equal_disks) => seed(edit, name, &volume, equal_disks, Some(set)),
         None => edit.change_grant(name, GrantChange::SetCopies { set }),
     }
-    edit.event(StorageKind::HostAdded, name, node, "");
+    edit.event(EventKind::HostAdded, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
@@ -168,7 +168,7 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
         edit.retire_copy(name, &volume, node, &copy);
     }
     edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });
-    edit.event(StorageKind::HostRemoved, name, node, "");
+    edit.event(EventKind::HostRemoved, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
     // There may be none. The node's other snapshots stay until the remaining copies have them.
     let _ = delete_snapshot(edit, name, &[RESYNC_PREFIX, node].concat());

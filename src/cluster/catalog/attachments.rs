@@ -22,7 +22,7 @@ use super::{
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
@@ -192,7 +192,7 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, devic
     volume
         .lost_attachments
         .retain(|other, lost| *other != node && lost.attachment.identity(edit.state) != Identity::Absent);
-    edit.event(StorageKind::VolumeAttached, name, &node, "");
+    edit.event(EventKind::VolumeAttached, name, &node, "");
 }
 
 /// Records that the user of the attachment `id` has formatted the volume.
@@ -226,9 +226,9 @@ pub fn end_attachment(edit: &mut Edit<'_>, name: &str, id: u64, failure: Option<
     match (device, failure) {
         (Some(_), Some(reason)) => {
             volume.record_lost_attachment(ended, reason);
-            edit.event(StorageKind::AttachmentLost, name, &node, reason);
+            edit.event(EventKind::AttachmentLost, name, &node, reason);
         }
-        (Some(_), None) => edit.event(StorageKind::VolumeDetached, name, &node, ""),
+        (Some(_), None) => edit.event(EventKind::VolumeDetached, name, &node, ""),
         (None, Some(reason)) => volume.failure = Some(Failure { operation: id, reason: reason.into(), kind: None }),
         (None, None) => {}
     }

@@ -8,7 +8,7 @@
 use super::goals::{awaited_work, deleted};
 use super::{Edit, Goal, Operation, OperationKind, RequestRecord, Volume, request_outcome, undone};
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
@@ -118,11 +118,11 @@ impl AwaitedRequest {
 
     /// An undone creation leaves no volume, so only the timeline has the reason.
     fn creation_failure(&self, state: &ClusterState) -> Error {
-        use StorageKind::{OperationUndone, VolumeCreated};
+        use EventKind::{OperationUndone, VolumeCreated};
         let name = self.name();
         let mut events = state.timeline.after(self.last_event);
-        let end = events.find(|it| matches!(it.storage(), Some((OperationUndone | VolumeCreated, of)) if of == name));
-        match end.filter(|event| event.storage() == Some((OperationUndone, name))) {
+        let end = events.find(|it| matches!(it.kind, OperationUndone | VolumeCreated) && it.subject() == name);
+        match end.filter(|event| event.kind == OperationUndone) {
             Some(event) => undone(name, &OperationKind::Create, &event.detail),
             None => deleted(name),
         }

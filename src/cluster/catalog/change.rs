@@ -28,7 +28,7 @@ use super::{
     resources,
 };
 use crate::configuration::Configuration;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
@@ -339,7 +339,7 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
     }
     (volume.id, volume.created) = (edit.random(), edit.now);
     let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    edit.event(StorageKind::VolumeAdopted, name, &nodes, "");
+    edit.event(EventKind::VolumeAdopted, name, &nodes, "");
     edit.catalog.volumes.insert(name.into(), volume);
     Ok(())
 }

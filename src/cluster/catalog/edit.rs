@@ -13,7 +13,7 @@ use crate::state::catalog::transaction::{
     MINIMUM_LEVEL, ReviewedState, SAFE_DEFAULTS_LEVEL, Transaction, grant_version,
 };
 use crate::state::storage::StorageEvent;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::state::timeouts::Timeouts;
 use crate::state::voting::VotingChange;
 use crate::state::{ClusterState, Entry, Revision};
@@ -167,7 +167,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Adds an event to the timeline.
-    pub fn event(&mut self, kind: StorageKind, subject: &str, node: &str, detail: &str) {
+    pub fn event(&mut self, kind: EventKind, subject: &str, node: &str, detail: &str) {
         self.events.push(StorageEvent::new(kind, self.now, subject, node, detail));
     }
 

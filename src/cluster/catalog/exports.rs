@@ -7,7 +7,7 @@ use core::net::IpAddr;
 
 use super::writers::record_writer;
 use super::{Catalog, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
@@ -79,7 +79,7 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
         (false, true) => "shared",
         (false, false) => "exclusive",
     };
-    edit.event(StorageKind::Exported, name, "", &format!("{client} ({access})"));
+    edit.event(EventKind::Exported, name, "", &format!("{client} ({access})"));
     edit.catalog.export_clients.retain(|_, fingerprint| *fingerprint != export.fingerprint);
     edit.volume(name)?.exports.insert(client.clone(), export);
     remember_clients(edit);
@@ -103,7 +103,7 @@ pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) ->
     let volume = edit.volume(name)?;
     volume.exports.retain(|client, _| !removed.contains(client));
     volume.clients.retain(|record| record.name.as_ref().is_none_or(|client| !removed.contains(client)));
-    removed.iter().for_each(|client| edit.event(StorageKind::Unexported, name, "", client));
+    removed.iter().for_each(|client| edit.event(EventKind::Unexported, name, "", client));
     Ok(removed)
 }
 

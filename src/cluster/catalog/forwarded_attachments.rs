@@ -15,7 +15,7 @@ use super::writers::{Writer, attachment_refusal, detach_command, record_writer};
 use super::{Attachment, DetachRequest, Edit, Forwarding, Identity, Volume, end_attachment, is_online, volume_service};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::error_kind::ErrorKind;
@@ -241,7 +241,7 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, path: &str, size:
     (forwarding.size, forwarding.confirmed_by) = (size, state.start_of(node));
     if device.replace(path.into()).is_none() {
         let (node, snapshot) = (node.clone(), forwarding.snapshot.clone());
-        edit.event(StorageKind::VolumeAttached, &attached_name(name, snapshot.as_deref()), &node, "");
+        edit.event(EventKind::VolumeAttached, &attached_name(name, snapshot.as_deref()), &node, "");
         if let (Ok(volume), None) = (edit.volume(name), snapshot) {
             volume.lost_attachments.remove(&node);
         }

@@ -15,7 +15,7 @@ use super::{
     Disk, Edit, NewVolume, NodeOffers, Origin, Snapshot, SnapshotPart, Volume, VolumeCopy, check_new_volume,
     check_quorum_options, is_multi_copy_option, plan_create, resources,
 };
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 
@@ -62,7 +62,7 @@ pub fn record_import(edit: &mut Edit<'_>, name: &str, import: &Import, offers: &
     edit.configure(&commands.join("\n"), &format!("volume import {name}"))?;
     let set = volume.is_multi_copy.then(|| single_site(&volume.copies));
     seed(edit, name, &volume, ([import.node.clone()].into(), import.generation), set);
-    edit.event(StorageKind::VolumeImported, name, &node_list(&volume), &import.disk.path);
+    edit.event(EventKind::VolumeImported, name, &node_list(&volume), &import.disk.path);
     edit.catalog.volumes.insert(name.into(), volume);
     Ok(())
 }

@@ -18,7 +18,7 @@ use super::{
     Catalog, Edit, NodeOffers, OldData, Operation, OperationKind, Source, Volume, copy_set, create, is_asynchronous,
     is_online, plan_delete,
 };
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
@@ -100,7 +100,7 @@ pub(super) fn commit_delete_data(edit: &mut Edit<'_>, name: &str, mut volume: Vo
     replace_contents(edit, &mut volume);
     let set = copy_set(edit.state, name).cloned();
     seed_grant(edit, name, &volume, operation, set);
-    edit.event(StorageKind::VolumeDeleted, name, &node_list(&volume), "");
+    edit.event(EventKind::VolumeDeleted, name, &node_list(&volume), "");
     edit.catalog.volumes.insert(name.into(), volume);
 }
 

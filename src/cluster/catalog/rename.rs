@@ -11,7 +11,7 @@ use super::{Catalog, Disk, Edit, GrantChange, Identity, NodeOffers, OperationKin
 use crate::commands::rename::rename_volume;
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::StorageAction;
 use shimai_model::error_kind::ErrorKind;
@@ -148,7 +148,7 @@ pub(super) fn advance_rename(edit: &mut Edit<'_>, name: &str, mut volume: Volume
     // No client can reconnect under the old name.
     volume.clients.clear();
     disks_mut(&mut volume).for_each(|disk| disk.assign_to(new));
-    edit.event(StorageKind::VolumeRenamed, new, &node_list(&volume), name);
+    edit.event(EventKind::VolumeRenamed, new, &node_list(&volume), name);
     edit.catalog.volumes.remove(name);
     edit.catalog.volumes.insert(new.into(), volume);
     rename_references(&mut edit.catalog, name, new);

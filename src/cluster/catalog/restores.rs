@@ -16,7 +16,7 @@ use super::{
     BackupSeries, Catalog, Edit, ImportIntent, NewestBackup, NodeOffers, Restore, RestoreIntent, RestoreStage,
     SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot, delete_snapshot, holder, request_snapshot,
 };
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::ids::CheckpointId;
@@ -252,7 +252,7 @@ pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<
 pub fn finish_restore(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), Error> {
     let (record, mut volume) = (current(edit, name, id)?.clone(), edit.volume(name)?.clone());
     if record.stage == RestoreStage::Undoing {
-        edit.event(StorageKind::RolledBack, name, &record.node, restore_snapshot(&volume).map_or("", String::as_str));
+        edit.event(EventKind::RolledBack, name, &record.node, restore_snapshot(&volume).map_or("", String::as_str));
     } else {
         replace_contents(edit, &mut volume);
         // A new volume has yet to get its mount and its size.
@@ -282,7 +282,7 @@ pub fn take_over_restore(
     let stage = if snapshot.is_some() { RestoreStage::Undoing } else { RestoreStage::Incomplete };
     volume.restore = Some(Restore { id: new_id, stage, node: node.into(), ..record.clone() });
     if record.stage == RestoreStage::Writing {
-        edit.event(StorageKind::RestoreFailed, name, &record.node, "it was interrupted");
+        edit.event(EventKind::RestoreFailed, name, &record.node, "it was interrupted");
     }
     Some((new_id, snapshot?))
 }

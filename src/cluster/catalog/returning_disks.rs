@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::change::refill_missing_disk;
 use super::{Backlog, Disk, DiskDescription, DiskId, DiskRole, Edit, Failure, Volume, is_in_sync};
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::advice::{Advice, StorageAction};
 
 /// What a node has read from one of its disks.
@@ -103,11 +103,11 @@ pub(super) fn record_return(
             refill_missing_disk(edit, name, node);
             // Without an operation the step stays due, and would repeat the events.
             edit.catalog.volumes.get(name)?.operation.as_ref()?;
-            kept.iter().for_each(|disk| edit.event(StorageKind::DiskKept, name, node, &disk.path));
+            kept.iter().for_each(|disk| edit.event(EventKind::DiskKept, name, node, &disk.path));
             return Some(());
         }
     }
-    kept.iter().for_each(|disk| edit.event(StorageKind::DiskKept, name, node, &disk.path));
+    kept.iter().for_each(|disk| edit.event(EventKind::DiskKept, name, node, &disk.path));
     volume.copies.get_mut(node)?.member = state.members.get(node)?.number;
     edit.catalog.volumes.insert(name.into(), volume).map(drop)
 }
@@ -136,6 +136,6 @@ fn adapt_to(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, node: &str, di
     if disk.largest_size() > volume.size {
         volume.size = disk.largest_size();
         volume.copies.values_mut().for_each(|copy| copy.backlog.needs_preparation = true);
-        edit.event(StorageKind::Resized, name, node, &super::format_size(volume.size));
+        edit.event(EventKind::Resized, name, node, &super::format_size(volume.size));
     }
 }

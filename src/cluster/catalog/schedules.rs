@@ -10,7 +10,7 @@ use super::create::is_finished;
 use super::snapshot_retention::newest_of_series;
 use super::{Catalog, Edit, JobKind, Schedule, ScheduleId, Snapshot, copy_set, holder, is_online};
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::status::Timestamp;
 use shimai_model::member::Incarnation;
 use shimai_model::text::single_line;
@@ -206,7 +206,7 @@ pub fn finish_run<E: ToString>(
     }
     // Snapshots and verify runs have timeline events of their own.
     if id.job == JobKind::Backup {
-        let kind = if result.is_ok() { StorageKind::BackupFinished } else { StorageKind::BackupFailed };
+        let kind = if result.is_ok() { EventKind::BackupFinished } else { EventKind::BackupFailed };
         edit.event(kind, volume, node, &detail);
     }
 }

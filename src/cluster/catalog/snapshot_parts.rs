@@ -20,7 +20,7 @@ use super::snapshot_retention::keeps_room;
 use super::tombstones::Cause;
 use super::{Disk, DiskId, Edit, Identity, PoolUsage, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 
 /// Whether each disk of a node exists. A disk in a pool that the node cannot reach has no entry.
 pub type PartPresence = BTreeMap<DiskId, bool>;
@@ -176,12 +176,12 @@ fn apply(edit: &mut Edit<'_>, volume: &str, name: &str, change: PartChange) -> O
     match change {
         PartChange::MarkMissing(node) => {
             let disk = snapshot.parts.remove(&node)?.disk;
-            edit.event(StorageKind::SnapshotLost, volume, &node, name);
+            edit.event(EventKind::SnapshotLost, volume, &node, name);
             snapshot.missing.insert(node, disk);
         }
         PartChange::MarkPresent(node) => {
             let disk = snapshot.missing.remove(&node)?;
-            edit.event(StorageKind::SnapshotStored, volume, &node, name);
+            edit.event(EventKind::SnapshotStored, volume, &node, name);
             snapshot.parts.insert(node, ready_part(disk));
         }
         PartChange::Confirm(node) => snapshot.parts.get_mut(&node)?.member = None,
@@ -223,7 +223,7 @@ pub fn record_transfer(edit: &mut Edit<'_>, volume: &str, node: &str, disk: Disk
     if let Some(old) = old {
         edit.retire(node, old, Cause::InSnapshots(vec![id]));
     }
-    edit.event(StorageKind::SnapshotStored, volume, node, &name);
+    edit.event(EventKind::SnapshotStored, volume, node, &name);
 }
 
 /// The online nodes that can still do something to move the snapshots of a volume away from `old`.

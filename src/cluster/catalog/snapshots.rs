@@ -16,7 +16,7 @@ use super::{
     Disk, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
     copy_set, group_members, has_lost_disk, holder, is_in_sync, is_online,
 };
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::state::{ClusterState, Incarnation};
 use crate::status::Timestamp;
 use shimai_model::Error;
@@ -199,7 +199,7 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
     for (node, disk) in snapshot.disks() {
         edit.retire(node, disk.clone(), Cause::Deleted);
     }
-    edit.event(StorageKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
+    edit.event(EventKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
     if !is_finished(&snapshot) {
         abandon_group(edit, &snapshot, &format!("the snapshot {volume}@{name} was removed before it was finished"));
     }
@@ -279,12 +279,7 @@ fn discard_part(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, reason: 
     }
     let Some(part) = snapshot.parts.remove(node) else { return };
     edit.retire(node, part.disk, Cause::NeverUsed);
-    edit.event(
-        StorageKind::SnapshotFailed,
-        volume,
-        node,
-        &format!("{volume}@{name} is not stored on {node}: {reason}"),
-    );
+    edit.event(EventKind::SnapshotFailed, volume, node, &format!("{volume}@{name} is not stored on {node}: {reason}"));
     report_if_finished(edit, volume, id);
 }
 
@@ -312,7 +307,7 @@ fn abandon_one(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) -> Opti
     let snapshot = record.snapshots.remove(&name)?;
     let reason = format!("cannot create the snapshot {volume}@{name}: {reason}");
     record.failure = Some(Failure { operation: id, reason: reason.clone(), kind: None });
-    edit.event(StorageKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
+    edit.event(EventKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
     for (node, disk) in snapshot.disks() {
         edit.retire(node, disk.clone(), Cause::NeverUsed);
     }
@@ -322,7 +317,7 @@ fn abandon_one(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) -> Opti
 fn report_if_finished(edit: &mut Edit<'_>, volume: &str, id: u64) {
     if let Some((name, snapshot)) = find(edit, volume, id).filter(|(_, snapshot)| is_finished(snapshot)) {
         let nodes = node_list(snapshot);
-        edit.event(StorageKind::SnapshotCreated, volume, &nodes, &name);
+        edit.event(EventKind::SnapshotCreated, volume, &nodes, &name);
     }
 }
 

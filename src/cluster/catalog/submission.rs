@@ -7,7 +7,7 @@
 //! request that destroys data expires after a day at the earliest.
 
 use super::{Catalog, Edit, Goal, RequestKey, RequestRecord};
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::status::Timestamp;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
@@ -184,7 +184,7 @@ impl Submission {
         }
         if let Some(node) = &self.received_by {
             let subject = record.volume.as_deref().or(record.object.as_deref()).unwrap_or(node);
-            edit.event(StorageKind::ChangeRequested, subject, node, &format!("{} ({})", record.caller, record.command));
+            edit.event(EventKind::ChangeRequested, subject, node, &format!("{} ({})", record.caller, record.command));
         }
         let (id, now, requests) = (record.id, edit.now, &mut edit.catalog.requests);
         let ended = requests.iter().filter(|it| it.ended.is_some()).count();

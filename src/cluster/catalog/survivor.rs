@@ -12,7 +12,7 @@ use super::copy_set::seed;
 use super::description::has_all_writes;
 use super::returning_disks::awaits_force;
 use super::{Backlog, Edit, GrantChange, MountState, Volume, copy_set, end_request};
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::state::{Charter, ClusterState, Entry, LeaderId, Member};
 use crate::status::Timestamp;
 use shimai_model::Error;
@@ -111,7 +111,7 @@ impl Survivor {
         }
         let mut edit = Edit::new(state, now, epoch.random);
         self.restart_resources(&mut edit);
-        edit.event(StorageKind::ClusterRebuilt, &state.name, &self.node, &former.join(", "));
+        edit.event(EventKind::ClusterRebuilt, &state.name, &self.node, &former.join(", "));
         entries.extend(edit.into_entry(epoch.random, &self.node));
         let mut trial = state.clone();
         let applied = entries.iter().try_for_each(|entry| trial.apply(LeaderId::default(), entry));

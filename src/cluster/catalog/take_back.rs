@@ -13,7 +13,7 @@ use super::{
     holder, is_online,
 };
 use crate::state::ClusterState;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
@@ -118,7 +118,7 @@ pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size:
     if let Some(set) = copy_set_around(state, name, node) {
         edit.change_grant(name, GrantChange::SetCopies { set });
     }
-    edit.event(StorageKind::DiskReplaced, name, node, "");
+    edit.event(EventKind::DiskReplaced, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
     Ok(())
 }

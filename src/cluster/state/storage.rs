@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::timeline::StorageKind;
+use super::timeline::EventKind;
 use crate::status::{Status, Timestamp};
 
 const PREFIX: &str = "#storage-";
@@ -91,8 +91,8 @@ impl StorageCondition {
 /// A storage event on its way to the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageEvent {
-    /// The kind of storage event.
-    pub kind: StorageKind,
+    /// The kind. The timeline ignores one that is not about storage.
+    pub kind: EventKind,
     /// When the event occurred.
     pub at: Timestamp,
     /// The resource, or `RESOURCE/VOLUME`.
@@ -106,7 +106,7 @@ pub struct StorageEvent {
 impl StorageEvent {
     /// An event on `node`.
     #[must_use]
-    pub fn new(kind: StorageKind, at: Timestamp, subject: &str, node: &str, detail: &str) -> Self {
+    pub fn new(kind: EventKind, at: Timestamp, subject: &str, node: &str, detail: &str) -> Self {
         Self { kind, at, subject: subject.into(), node: node.into(), detail: detail.replace(char::is_control, " ") }
     }
 }
@@ -183,7 +183,7 @@ mod tests {
             "events":[{"kind":"ignited","at":1,"subject":"r","node":"a","detail":""}],"more":1}"#;
         let report = StorageReport::parse(text).unwrap();
         assert_eq!(report.condition.problems, [StorageProblem::Unknown, StorageProblem::Suspended]);
-        assert_eq!(report.events[0].kind, StorageKind::Unknown);
+        assert_eq!(report.events[0].kind, EventKind::Unknown);
     }
 
     proptest! {
@@ -193,7 +193,7 @@ mod tests {
         fn report_round_trips_and_a_repeated_one_has_no_new_events(
             text in ".*", run: u64, first in 0..u64::MAX - 1, cut: prop::sample::Index,
         ) {
-            let event = StorageEvent::new(StorageKind::DiskFailed, Timestamp(run), &text, &text, &text);
+            let event = StorageEvent::new(EventKind::DiskFailed, Timestamp(run), &text, &text, &text);
             let problems = vec![StorageProblem::NoDisk { volume: 0, reason: Some(text.clone()) }];
             let report = StorageReport::new(StorageCondition::up(Some(text), problems), run, first, vec![event]);
             let encoded = report.encode();

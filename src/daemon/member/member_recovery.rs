@@ -260,10 +260,7 @@ async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) ->
         let latest = state.current_and_update();
         for it in latest.timeline.after(std::mem::replace(&mut last_logged, latest.timeline.last())) {
             let it = &without_values(it);
-            match it.storage() {
-                Some((kind, _)) => tracing::info!(event = ?kind, at = date(it.at.0), "{}", format_event(it)),
-                None => tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", format_event(it)),
-            }
+            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", format_event(it));
         }
         let others = latest.members.iter().filter(|(name, _)| *name != node.name());
         let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();

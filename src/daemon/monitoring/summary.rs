@@ -11,7 +11,7 @@ use shimai_api::build;
 use shimai_api::view::{ActivityView, CopyState, EventView, HostActivity, SummaryView, VolumeSummary, WhyView};
 use shimai_cluster::catalog::last_good_backup;
 use shimai_cluster::state::ClusterState;
-use shimai_cluster::state::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
+use shimai_cluster::state::timeline::{EventKind, TimelineEvent, format_event};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_model::Error;
@@ -78,8 +78,10 @@ fn events(state: &ClusterState) -> Vec<EventView> {
             message: format_event(&collector::without_values(event)),
             node: event.node.clone(),
             incident: incidents.get(&event.number).copied(),
-            is_outcome: matches!(event.kind, EventKind::FailoverSucceeded | EventKind::FencingFailed)
-                || event.storage().is_some_and(|(kind, _)| kind == StorageKind::ResyncFinished),
+            is_outcome: matches!(
+                event.kind,
+                EventKind::FailoverSucceeded | EventKind::FencingFailed | EventKind::ResyncFinished
+            ),
         })
     };
     state.timeline.after(0).filter(|event| latest.contains(&first_of(event))).map(view).collect()

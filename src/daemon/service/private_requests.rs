@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_control::Request;
 use shimai_control::private_request::PrivateRequest;
 
@@ -23,7 +23,7 @@ pub(crate) async fn perform(
     match private {
         PrivateRequest::Preview(preview) => health::preview(node, preview, out).await,
         PrivateRequest::RestoreNote { resource, is_done, detail } => {
-            let kind = if is_done { StorageKind::Restored } else { StorageKind::RestoreFailed };
+            let kind = if is_done { EventKind::Restored } else { EventKind::RestoreFailed };
             node.storage_reports.add(kind, node.require(&resource)?.name(), node.name(), &detail);
         }
         PrivateRequest::DataIdentity { resource } => restores::send_identity(node, &resource, out).await?,

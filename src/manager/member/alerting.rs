@@ -55,7 +55,7 @@ impl MemberTask {
         if !self.alerting.has_caught_up {
             self.alerting.has_caught_up = self.state.start_of(&self.node) == Some(self.consensus.incarnation());
         } else if seen != self.alerting.last_event {
-            let events = self.state.timeline.after(seen).filter(|event| event.storage().is_some());
+            let events = self.state.timeline.after(seen).filter(|event| event.kind.is_storage());
             let alert_event: Vec<AlertEvent> =
                 events.filter_map(|event| AlertEvent::of_happening(&self.state, event)).collect();
             alert_event.iter().for_each(|alert_event| self.raise_alerts(alert_event));

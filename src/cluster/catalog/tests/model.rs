@@ -364,7 +364,7 @@ fn run_seeds(changes_hosts: bool, has_outages: bool) -> BTreeSet<&'static str> {
             assert!(disks.all(|(node, _)| volume.copies.contains_key(node)), "a snapshot has not followed its copy");
         }
         seen.extend(model.history.steps().filter(|_| has_outages));
-        seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
+        seen.extend(state.timeline.after(0).filter(|it| it.kind.is_storage()).map(|it| it.kind.name()));
     }
     seen
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use crate::agents::result;
 use crate::configuration::{Alert, AlertKind};
-use crate::state::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
+use crate::state::timeline::{EventKind, TimelineEvent, format_event};
 use crate::state::{ClusterState, Incarnation};
 use crate::status::{OperationRecord, code};
 use timestamp::LocalTime;
@@ -64,8 +64,8 @@ impl AlertEvent {
     #[must_use]
     pub fn of_happening(state: &ClusterState, event: &TimelineEvent) -> Option<Self> {
         let TimelineEvent { kind, node, detail, .. } = event;
-        if let Some((kind, subject)) = event.storage() {
-            return Some(Self::of_storage(event, kind, subject));
+        if kind.is_storage() {
+            return Some(Self::of_storage(event));
         }
         let fencing = |result: &str, code: u8| {
             vec![
@@ -91,12 +91,15 @@ impl AlertEvent {
     }
 
     /// A storage event has the variables of an operation's result, so that Pacemaker's alert agents report it.
-    fn of_storage(event: &TimelineEvent, kind: StorageKind, subject: &str) -> Self {
-        let code = if kind.is_failure() { code::FAILED } else { code::OK };
+    fn of_storage(event: &TimelineEvent) -> Self {
+        let subject = event.subject();
+        // A detached disk reduces redundancy too.
+        let is_failure = event.kind.is_failure() || event.kind == EventKind::DiskDetached;
+        let code = if is_failure { code::FAILED } else { code::OK };
         let variables = vec![
             ("node", event.node.clone()),
             ("rsc", subject.split('/').next().unwrap_or(subject).to_owned()),
-            ("task", kind.name().to_owned()),
+            ("task", event.kind.name().to_owned()),
             ("interval", "0".to_owned()),
             ("rc", code.to_string()),
             ("target_rc", code::OK.to_string()),

@@ -7,7 +7,7 @@ use crate::state::ClusterState;
 use crate::state::changes::ChangedKey;
 use crate::state::planned_stop::is_stopping;
 use crate::state::storage::StorageEvent;
-use crate::state::timeline::StorageKind;
+use crate::state::timeline::EventKind;
 use crate::status::Timestamp;
 use shimai_model::mutants::Mutant;
 
@@ -189,6 +189,6 @@ fn record_loss(state: &mut ClusterState, name: &str, ended: Attachment, reason: 
         volume.record_lost_attachment(ended, reason);
         // A grant has no time. The event that has caused it is normally the latest.
         let at = state.timeline.after(0).next_back().map_or(since, |event| event.at);
-        state.timeline.add_storage(&StorageEvent::new(StorageKind::AttachmentLost, at, name, &node, reason));
+        state.timeline.add_storage(&StorageEvent::new(EventKind::AttachmentLost, at, name, &node, reason));
     }
 }

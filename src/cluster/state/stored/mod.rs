@@ -4,5 +4,6 @@
 //! module knows how they differ from the types that the rest of the program uses.
 
 mod entry;
+pub(super) mod event;
 
 pub use entry::{StoredEntry, UndecodableEntry, is_command_attribute};

@@ -16,10 +16,7 @@ impl Timeline {
         let of_node = || {
             self.after(0).rev().filter(|old| old.node == new.node).take_while(|old| old.kind != EventKind::NodeJoined)
         };
-        let latest = |kinds: &[EventKind]| of_node().find(|old| kinds.contains(&old.kind) && old.storage().is_none());
-        if new.storage().is_some() {
-            return None;
-        }
+        let latest = |kinds: &[EventKind]| of_node().find(|old| kinds.contains(&old.kind));
         let cause = match new.kind {
             EventKind::FailoverBegun => latest(&[EventKind::NodeLost]),
             EventKind::FailoverSucceeded => self.last_of(EventKind::FailoverBegun, &new.node),
@@ -31,11 +28,7 @@ impl Timeline {
                 .filter(|old| old.kind == EventKind::FencingBegun),
             EventKind::Started | EventKind::Promoted => return self.failover_of(new).or_else(|| self.failure_of(new)),
             EventKind::Stopped | EventKind::Demoted => return self.failure_of(new),
-            EventKind::NodeJoined
-            | EventKind::NodeLeft
-            | EventKind::Moved
-            | EventKind::Failed
-            | EventKind::Configured => None,
+            _ => None,
         };
         cause.map(|cause| cause.number)
     }
@@ -54,7 +47,8 @@ impl Timeline {
     /// The number of the failure from which the service has not recovered yet. `None` after a configuration change,
     /// which could be the cause instead.
     fn failure_of(&self, new: &TimelineEvent) -> Option<u64> {
-        let last = self.after(0).rfind(|old| old.services == new.services || old.kind == EventKind::Configured)?;
+        let mut events = self.after(0).filter(|old| !old.kind.is_storage());
+        let last = events.rfind(|old| old.services == new.services || old.kind == EventKind::Configured)?;
         match last.kind {
             EventKind::Failed => Some(last.number),
             EventKind::Stopped | EventKind::Demoted => last.cause,

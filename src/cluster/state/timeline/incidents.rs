@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::storage::peer_of;
-use super::{EventKind, StorageKind, TimelineEvent};
+use super::{EventKind, TimelineEvent};
 use crate::state::ClusterState;
 
 /// How far an event without a recorded cause can be from the loss or the return of its node. It covers the long timeouts.
@@ -44,25 +44,24 @@ impl ClusterState {
 
     /// Whether an event without a recorded cause follows from the loss, the departure or the return of a node.
     fn explains(&self, events: &[&TimelineEvent], change: &TimelineEvent, event: &TimelineEvent) -> bool {
-        use StorageKind as S;
+        use EventKind as K;
         if change.at.0.abs_diff(event.at.0) > NEAR_SECONDS {
             return false;
         }
         let is_on_node = event.node == change.node;
         let is_return = change.kind == EventKind::NodeJoined;
-        let Some((kind, subject)) = event.storage() else {
-            use EventKind::{Demoted, Moved, Promoted, Started, Stopped};
-            // A node that leaves hands its services over first.
-            return matches!(event.kind, Started | Stopped | Promoted | Demoted | Moved)
-                && (event.number > change.number || change.kind == EventKind::NodeLeft)
-                && !may_follow_command(events, change, event);
-        };
         let is_with_node = || {
             let peer = peer_of(&self.status, event);
-            is_on_node || peer.map_or_else(|| self.may_host(events, subject, &change.node), |peer| peer == change.node)
+            is_on_node
+                || peer.map_or_else(|| self.may_host(events, event.subject(), &change.node), |peer| peer == change.node)
         };
-        match kind {
-            S::LinkLost | S::ResyncInterrupted => {
+        match event.kind {
+            K::Started | K::Stopped | K::Promoted | K::Demoted | K::Moved => {
+                // A node that leaves hands its services over first.
+                (event.number > change.number || change.kind == K::NodeLeft)
+                    && !may_follow_command(events, change, event)
+            }
+            K::LinkLost | K::ResyncInterrupted => {
                 // A node that has reported the event before its loss was still running.
                 let is_own_report = is_on_node && event.number < change.number && change.kind == EventKind::NodeLost;
                 !is_return
@@ -71,19 +70,18 @@ impl ClusterState {
                     && !was_settled(events, event, change)
                     && !has_returned(events, change, event)
             }
-            S::CopyLeftBehind | S::AttachmentLost | S::NodeStalled => !is_return && is_on_node,
-            S::LinkConnected | S::ResyncStarted => {
+            K::CopyLeftBehind | K::AttachmentLost | K::NodeStalled => !is_return && is_on_node,
+            K::LinkConnected | K::ResyncStarted => {
                 is_return && is_with_node() && !may_follow_command(events, change, event)
             }
-            S::DiskAttached => is_return && is_on_node && !may_follow_command(events, change, event),
+            K::DiskAttached => is_return && is_on_node && !may_follow_command(events, change, event),
             _ => false,
         }
     }
 
     /// False only if the volume is known to have had nothing on the node.
     fn may_host(&self, events: &[&TimelineEvent], subject: &str, node: &str) -> bool {
-        let was_removed =
-            |it: &&TimelineEvent| it.node == node && it.storage() == Some((StorageKind::HostRemoved, subject));
+        let was_removed = |it: &&TimelineEvent| it.node == node && it.is_about(EventKind::HostRemoved, subject);
         self.catalog().volumes.get(subject).is_none_or(|it| it.host(node).is_some()) || events.iter().any(was_removed)
     }
 }
@@ -112,18 +110,17 @@ fn has_returned(events: &[&TimelineEvent], absence: &TimelineEvent, event: &Time
 
 /// Whether the volume of a `lost` link has got a link again, or has given up a host, before the `change` of a node.
 fn was_settled(events: &[&TimelineEvent], lost: &TimelineEvent, change: &TimelineEvent) -> bool {
-    let volume = lost.storage().map(|(_, subject)| subject);
-    let between = events.iter().filter(|it| (lost.number..change.number).contains(&it.number));
-    between.filter_map(|it| it.storage()).any(|(kind, subject)| {
-        matches!(kind, StorageKind::LinkConnected | StorageKind::HostRemoved) && Some(subject) == volume
+    let mut between = events.iter().filter(|it| (lost.number..change.number).contains(&it.number));
+    between.any(|it| {
+        matches!(it.kind, EventKind::LinkConnected | EventKind::HostRemoved) && it.subject() == lost.subject()
     })
 }
 
 /// For the end of a resync, the number of its start.
 fn resync_start(events: &[&TimelineEvent], end: &TimelineEvent) -> Option<u64> {
-    let (_, subject) = end.storage().filter(|(kind, _)| *kind == StorageKind::ResyncFinished)?;
+    let subject = (end.kind == EventKind::ResyncFinished).then(|| end.subject())?;
     let is_start = |it: &&&TimelineEvent| {
-        it.storage() == Some((StorageKind::ResyncStarted, subject)) && it.node == end.node && it.detail == end.detail
+        it.is_about(EventKind::ResyncStarted, subject) && it.node == end.node && it.detail == end.detail
     };
     events.iter().filter(|it| it.number < end.number).rfind(is_start).map(|it| it.number)
 }
@@ -144,20 +141,20 @@ mod tests {
         state.timeline.add(Some(Timestamp(at)), kind, node, [], "");
     }
 
-    fn add_storage(state: &mut ClusterState, at: u64, kind: StorageKind, node: &str, detail: &str) {
+    fn add_storage(state: &mut ClusterState, at: u64, kind: EventKind, node: &str, detail: &str) {
         state.timeline.add_storage(&StorageEvent::new(kind, Timestamp(at), "data", node, detail));
     }
 
     #[test]
     fn loss_of_a_node_has_its_failover_and_its_links_but_no_other_failure() {
         let mut state = cluster();
-        add_storage(&mut state, 10, StorageKind::LinkLost, "b", "a: an hour earlier");
-        add_storage(&mut state, 3609, StorageKind::LinkLost, "b", "the peer has closed the connection");
+        add_storage(&mut state, 10, EventKind::LinkLost, "b", "a: an hour earlier");
+        add_storage(&mut state, 3609, EventKind::LinkLost, "b", "the peer has closed the connection");
         add(&mut state, 3610, EventKind::NodeLost, "a");
         add(&mut state, 3610, EventKind::FailoverBegun, "a");
-        add_storage(&mut state, 3611, StorageKind::LinkLost, "c", "a: timeout");
-        add_storage(&mut state, 3611, StorageKind::LinkLost, "c", "b: timeout");
-        add_storage(&mut state, 3612, StorageKind::DiskFailed, "b", "I/O error");
+        add_storage(&mut state, 3611, EventKind::LinkLost, "c", "a: timeout");
+        add_storage(&mut state, 3611, EventKind::LinkLost, "c", "b: timeout");
+        add_storage(&mut state, 3612, EventKind::DiskFailed, "b", "I/O error");
         add(&mut state, 3999, EventKind::FailoverSucceeded, "a");
         assert_eq!(state.incidents(), [(2, 3), (4, 3), (5, 3), (8, 3)].into());
     }
@@ -170,24 +167,24 @@ mod tests {
         add(&mut state, 100, EventKind::NodeLost, "a");
         add(&mut state, 105, EventKind::NodeJoined, "a");
         add(&mut state, 106, EventKind::Started, "a");
-        add_storage(&mut state, 106, StorageKind::ResyncStarted, "b", "a");
+        add_storage(&mut state, 106, EventKind::ResyncStarted, "b", "a");
         add(&mut state, 107, EventKind::Configured, "root");
         add(&mut state, 108, EventKind::Started, "a");
-        add_storage(&mut state, 108, StorageKind::LinkConnected, "b", "a");
-        add_storage(&mut state, 900, StorageKind::ResyncFinished, "b", "a");
+        add_storage(&mut state, 108, EventKind::LinkConnected, "b", "a");
+        add_storage(&mut state, 900, EventKind::ResyncFinished, "b", "a");
         assert_eq!(state.incidents(), [(5, 4), (6, 4), (10, 4)].into());
     }
 
     #[test]
     fn link_that_was_lost_for_another_reason_or_after_the_return_is_no_part_of_the_loss() {
         let mut state = cluster();
-        add_storage(&mut state, 5, StorageKind::LinkLost, "b", "the peer has closed the connection");
-        add_storage(&mut state, 6, StorageKind::HostRemoved, "b", "");
-        add_storage(&mut state, 7, StorageKind::LinkLost, "a", "b: the peer has closed the connection");
-        add_storage(&mut state, 9, StorageKind::LinkLost, "c", "the peer has closed the connection");
+        add_storage(&mut state, 5, EventKind::LinkLost, "b", "the peer has closed the connection");
+        add_storage(&mut state, 6, EventKind::HostRemoved, "b", "");
+        add_storage(&mut state, 7, EventKind::LinkLost, "a", "b: the peer has closed the connection");
+        add_storage(&mut state, 9, EventKind::LinkLost, "c", "the peer has closed the connection");
         add(&mut state, 10, EventKind::NodeLost, "a");
         add(&mut state, 12, EventKind::NodeJoined, "a");
-        add_storage(&mut state, 15, StorageKind::LinkLost, "c", "a: timeout");
+        add_storage(&mut state, 15, EventKind::LinkLost, "c", "a: timeout");
         assert_eq!(state.incidents(), [(4, 5)].into());
     }
 
@@ -206,7 +203,7 @@ mod tests {
     #[test]
     fn fencing_that_has_caused_the_loss_begins_the_incident() {
         let mut state = cluster();
-        add_storage(&mut state, 9, StorageKind::LinkLost, "b", "a: timeout");
+        add_storage(&mut state, 9, EventKind::LinkLost, "b", "a: timeout");
         add(&mut state, 9, EventKind::FencingBegun, "a");
         add(&mut state, 10, EventKind::NodeLost, "a");
         assert_eq!(state.incidents(), [(1, 2), (3, 2)].into());

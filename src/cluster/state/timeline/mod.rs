@@ -7,10 +7,11 @@
 //! Lost alpha ─▶ "Node alpha is lost", and what ran only there: "Start to fail-over" ─▶ (all of it runs again) ─▶ "Fail-over succeeded"
 //! ```
 //!
-//! `phrases` has the text of events, and `alert` runs alert agents for them.
+//! `kind` has the text of events, and `alert` runs alert agents for them.
 
 mod cause;
 mod incidents;
+mod kind;
 mod phrases;
 mod stall;
 mod storage;
@@ -26,9 +27,9 @@ use super::{differences, history};
 use crate::agents::result;
 use crate::state::Revision;
 use crate::status::{OperationRecord, Status, Timestamp, code};
+pub use kind::EventKind;
 pub use phrases::{Language, Translator, format_event, format_events, format_with_causes};
 pub(crate) use stall::{STALL_ATTRIBUTE, Stall};
-pub use storage::StorageKind;
 
 /// The number of events that are kept: weeks for a stable cluster, and days for a failing one. The list is copied with
 /// the state for each reader.
@@ -37,48 +38,12 @@ const EVENTS_MAX: usize = 300;
 /// Characters that are kept of a command. A longer one ends with `…`; `config history` has all of it.
 const COMMAND_LENGTH_MAX: usize = 2000;
 
-/// The kind of a timeline event. `phrases` has the text for each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EventKind {
-    /// A node has joined.
-    NodeJoined,
-    /// A node was declared lost.
-    NodeLost,
-    /// A node has stopped its services and left cleanly.
-    NodeLeft,
-    /// The fencing of a node has started.
-    FencingBegun,
-    /// A node is confirmed as fenced.
-    FencingSucceeded,
-    /// The fencing of a node has failed.
-    FencingFailed,
-    /// Services that ran only on a lost node are about to start elsewhere.
-    FailoverBegun,
-    /// All services of a failover are running again.
-    FailoverSucceeded,
-    /// A service was started.
-    Started,
-    /// A service was stopped.
-    Stopped,
-    /// A service was promoted.
-    Promoted,
-    /// A service was demoted.
-    Demoted,
-    /// A service was live-migrated.
-    Moved,
-    /// An operation on a service has failed.
-    Failed,
-    /// The configuration was changed.
-    Configured,
-}
-
-/// One event in the cluster timeline.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One event in the cluster timeline. [`stored`](super::stored) serializes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimelineEvent {
     /// The event's sequence number.
     pub number: u64,
     /// The number of the event that caused this one, if the timeline shows it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<u64>,
     /// When the event occurred, by the wall clock of the reporting member.
     pub at: Timestamp,
@@ -86,12 +51,42 @@ pub struct TimelineEvent {
     pub kind: EventKind,
     /// The affected node or, for a configuration change, its author.
     pub node: String,
-    /// The affected services; empty for an event about a node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The affected services, or the [subject](Self::subject) of a storage event; empty for an event about a node.
     pub services: Vec<String>,
     /// The actor, source node or reason, depending on the kind's phrase.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
+}
+
+impl TimelineEvent {
+    /// What a storage event is about, usually a resource or `RESOURCE/VOLUME`.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        self.services.first().map_or("", String::as_str)
+    }
+
+    /// Whether this is an event of the storage kind `kind` about `subject`.
+    pub(crate) fn is_about(&self, kind: EventKind, subject: &str) -> bool {
+        self.kind == kind && self.subject() == subject
+    }
+
+    /// The event as `timeline --json` prints it.
+    #[must_use]
+    pub fn json(&self) -> String {
+        serde_json::to_string(&self.json_keys()).expect("its keys are strings")
+    }
+
+    /// The keys of the event's JSON. A storage event has the key `storage` in addition.
+    #[must_use]
+    pub fn json_keys(&self) -> impl Serialize {
+        #[derive(Serialize)]
+        struct JsonEvent<'a> {
+            #[serde(flatten)]
+            event: &'a TimelineEvent,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            storage: Option<EventKind>,
+        }
+        JsonEvent { event: self, storage: self.kind.is_storage().then_some(self.kind) }
+    }
 }
 
 /// A progress report about the fencing of a node, for the timeline.
@@ -189,7 +184,7 @@ impl Timeline {
         let kib = reported.kib();
         if differences::reported_differences(status, resource).all(|known| known.kib() != kib) {
             let detail = format!("{kib} KiB differ between the copies");
-            self.add(Some(reported.at()), EventKind::Failed, node, [&format!("verify of {resource}")], &detail);
+            self.add(Some(reported.at()), EventKind::VerifyFailed, node, [&resource.to_owned()], &detail);
         }
     }
 

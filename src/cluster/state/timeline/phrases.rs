@@ -1,7 +1,4 @@
-//! The English text of timeline events. Translations are in the command line tool's message catalogue.
-//!
-//! Programs search the output for these phrases (`Node .* is lost`), so they are a stable interface: a released phrase
-//! never changes, and a new event gets a new one. The test below lists them all.
+//! Formats timeline events with the phrases of their kinds. Translations are in the command line tool's message catalogue.
 
 use super::{EventKind, TimelineEvent};
 use crate::status::Timestamp;
@@ -27,27 +24,6 @@ impl Language {
     }
 }
 
-/// The phrase for an event kind, with the placeholders `{node}`, `{services}` and `{detail}`.
-const fn phrase(kind: EventKind) -> &'static str {
-    match kind {
-        EventKind::NodeJoined => "Node {node} has joined",
-        EventKind::NodeLost => "Node {node} is lost",
-        EventKind::NodeLeft => "Node {node} has left",
-        EventKind::FencingBegun => "Fencing of {node} begins, by {detail}",
-        EventKind::FencingSucceeded => "Fencing of {node} succeeded, as {detail} says",
-        EventKind::FencingFailed => "Fencing of {node} failed: {detail}",
-        EventKind::FailoverBegun => "Start to fail-over from {node}: {services}",
-        EventKind::FailoverSucceeded => "Fail-over from {node} succeeded: {services}",
-        EventKind::Started => "{services} started on {node}",
-        EventKind::Stopped => "{services} stopped on {node}",
-        EventKind::Promoted => "{services} promoted on {node}",
-        EventKind::Demoted => "{services} demoted on {node}",
-        EventKind::Moved => "{services} moved from {detail} to {node}",
-        EventKind::Failed => "{services} failed on {node}: {detail}",
-        EventKind::Configured => "{node} changed the configuration: {detail}",
-    }
-}
-
 /// A function that translates an English phrase and keeps its placeholders.
 pub type Translator<'a> = &'a dyn Fn(&str) -> String;
 
@@ -63,8 +39,7 @@ pub fn format_events<'a>(
         let is_same = |last: &&mut TimelineEvent| {
             let is_step =
                 matches!(last.kind, EventKind::Started | EventKind::Stopped | EventKind::Promoted | EventKind::Demoted);
-            let is_storage = last.storage().or(event.storage()).is_some();
-            is_step && !is_storage && last.kind == event.kind && last.node == event.node
+            is_step && last.kind == event.kind && last.node == event.node
         };
         match lines.last_mut().filter(is_same) {
             Some(last) => last.services.extend(event.services.iter().cloned()),
@@ -95,15 +70,12 @@ pub fn format_event(event: &TimelineEvent) -> String {
 
 fn format_translated(event: &TimelineEvent, translate: Translator<'_>) -> String {
     let TimelineEvent { kind, node, services, detail, .. } = event;
-    if let Some((kind, subject)) = event.storage() {
-        return fill_placeholders(&translate(kind.phrase()), node, subject, detail);
-    }
     let left = services.len().saturating_sub(SERVICES_MAX);
     let mut named = services[..services.len() - left].join(", ");
     if left > 0 {
         named = fill_placeholders(&translate("{services} and {detail} more"), node, &named, &left.to_string());
     }
-    fill_placeholders(&translate(phrase(*kind)), node, &named, detail)
+    fill_placeholders(&translate(kind.phrase()), node, &named, detail)
 }
 
 fn fill_placeholders(mut rest: &str, node: &str, services: &str, detail: &str) -> String {
@@ -119,27 +91,6 @@ fn fill_placeholders(mut rest: &str, node: &str, services: &str, detail: &str) -
         rest = after;
     }
     text + rest
-}
-
-impl EventKind {
-    /// Every kind of timeline event, in the order of declaration.
-    pub const ALL: [Self; 15] = [
-        Self::NodeJoined,
-        Self::NodeLost,
-        Self::NodeLeft,
-        Self::FencingBegun,
-        Self::FencingSucceeded,
-        Self::FencingFailed,
-        Self::FailoverBegun,
-        Self::FailoverSucceeded,
-        Self::Started,
-        Self::Stopped,
-        Self::Promoted,
-        Self::Demoted,
-        Self::Moved,
-        Self::Failed,
-        Self::Configured,
-    ];
 }
 
 #[cfg(test)]
@@ -178,7 +129,7 @@ S, T demoted on N
 S, T moved from {node} to N
 S, T failed on N: {node}
 N changed the configuration: {node}";
-        assert_eq!(EventKind::ALL.map(|kind| format_event(&event(kind, &["S", "T"]))).join("\n"), english);
+        assert_eq!(EventKind::NON_STORAGE.map(|kind| format_event(&event(kind, &["S", "T"]))).join("\n"), english);
     }
 
     #[test]

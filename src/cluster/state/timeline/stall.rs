@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EventKind, StorageKind, Timeline, TimelineEvent};
+use super::{EventKind, Timeline, TimelineEvent};
 use crate::state::history::Report;
 use crate::state::storage::StorageEvent;
 use crate::state::timeouts::Timeouts;
@@ -45,11 +45,9 @@ impl Timeline {
             return;
         }
         let Ok(Stall { at, length, timeouts }) = serde_json::from_str(value) else { return };
-        let is_stall =
-            |event: &TimelineEvent| event.storage().is_some_and(|(kind, _)| kind == StorageKind::NodeStalled);
-        if self.latest_failover(node, is_stall).is_some() {
+        if self.latest_failover(node, |event| event.kind == EventKind::NodeStalled).is_some() {
             let seconds = format!("{:.1}", length.as_secs_f64());
-            self.add_storage(&StorageEvent::new(StorageKind::NodeStalled, at, timeouts.name(), node, &seconds));
+            self.add_storage(&StorageEvent::new(EventKind::NodeStalled, at, timeouts.name(), node, &seconds));
         }
     }
 

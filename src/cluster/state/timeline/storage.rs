@@ -1,239 +1,8 @@
-//! Storage events in the timeline.
-//!
-//! Snapshots carry the timeline to members of every release, so a storage event is stored with one of the released
-//! [`Kind`]s. Its only service is a text such as `disk of data/0`, which no service can be called. The pair identifies the
-//! [`StorageKind`], and a member that does not know it still prints a true sentence.
-
-use serde::{Deserialize, Serialize};
+//! Adds the storage events that nodes and transactions report to the timeline, each only once.
 
 use super::{EventKind, Timeline, TimelineEvent};
 use crate::state::storage::{self, StorageEvent, StorageReport};
 use crate::status::Status;
-
-/// What happened to a replicated resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum StorageKind {
-    /// A disk returned an error, or did not reply.
-    DiskFailed,
-    /// An operator detached a disk.
-    DiskDetached,
-    /// A disk was attached.
-    DiskAttached,
-    /// The replication link went down.
-    LinkLost,
-    /// The replication link came up.
-    LinkConnected,
-    /// The nodes found a split brain.
-    SplitBrain,
-    /// A resync started.
-    ResyncStarted,
-    /// A resync made its target UpToDate.
-    ResyncFinished,
-    /// A resync ended early.
-    ResyncInterrupted,
-    /// A verify found no differences.
-    VerifyPassed,
-    /// A verify found differences, or ended early.
-    VerifyFailed,
-    /// A volume changed its size.
-    Resized,
-    /// A backup was restored.
-    Restored,
-    /// A restore ended after it had begun to write.
-    RestoreFailed,
-    /// A volume was created or cloned.
-    VolumeCreated,
-    /// A volume was deleted.
-    VolumeDeleted,
-    /// A volume from `.res` files was taken into the cluster log.
-    VolumeAdopted,
-    /// An operation on a volume ended without effect.
-    OperationUndone,
-    /// A copy got a new, empty disk.
-    DiskReplaced,
-    /// A snapshot was taken. The detail is its name.
-    SnapshotCreated,
-    /// A snapshot was deleted. The detail is its name.
-    SnapshotDeleted,
-    /// A snapshot could not be taken.
-    SnapshotFailed,
-    /// A volume was rolled back to a snapshot.
-    RolledBack,
-    /// A scheduled backup has succeeded.
-    BackupFinished,
-    /// A scheduled backup has failed.
-    BackupFailed,
-    /// A volume got a new copy or diskless host.
-    HostAdded,
-    /// A copy or diskless host was removed from a volume.
-    HostRemoved,
-    /// A node has received an existing snapshot, or has found its missing part again. The detail is the snapshot's name.
-    SnapshotStored,
-    /// A node no longer has its part of a snapshot. The detail is the snapshot's name.
-    SnapshotLost,
-    /// The Primary continues without a copy whose disk or link is hung or slow.
-    CopyLeftBehind,
-    /// A network client has asked for a change. The detail names the caller and the command.
-    ChangeRequested,
-    /// An export was created or changed. The detail has the client and its access.
-    Exported,
-    /// An export was removed. The detail is the client.
-    Unexported,
-    /// A node has created the device of an attachment.
-    VolumeAttached,
-    /// An operator has ended an attachment.
-    VolumeDetached,
-    /// An attachment has ended with its device or with its node's lease.
-    AttachmentLost,
-    /// Damaged blocks of a copy or a snapshot were rewritten from another node.
-    BlocksHealed,
-    /// A copy or a snapshot has damaged blocks that no node could heal.
-    BlocksBad,
-    /// A scrub has checked every block of a copy.
-    ScrubFinished,
-    /// A volume was imported from a pool. The detail is the disk's path.
-    VolumeImported,
-    /// One member has rebuilt the cluster, which is the subject. The detail names the former members.
-    ClusterRebuilt,
-    /// A disk that may have newer data stays in its pool, outside the catalog. The detail is its path.
-    DiskKept,
-    /// A node has returned from a silence that caused a failover. The subject is the timeouts, and the detail is the seconds.
-    NodeStalled,
-    /// A volume was renamed. The detail is its former name.
-    VolumeRenamed,
-    /// An event that a later release reports.
-    #[serde(other)]
-    Unknown,
-}
-
-/// How one kind is named, stored and printed.
-struct KindInfo {
-    kind: StorageKind,
-    name: &'static str,
-    stored_as: EventKind,
-    /// The stored service is `OBJECT of SUBJECT`.
-    object: &'static str,
-    phrase: &'static str,
-}
-
-const fn kind_info(
-    kind: StorageKind,
-    name: &'static str,
-    stored_as: EventKind,
-    object: &'static str,
-    phrase: &'static str,
-) -> KindInfo {
-    KindInfo { kind, name, stored_as, object, phrase }
-}
-
-#[rustfmt::skip]
-const KIND_INFO: [KindInfo; 44] = {
-    use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
-    [
-        kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
-        kind_info(S::DiskDetached, "disk-detached", Stopped, "disk", "disk of {services} detached on {node}"),
-        kind_info(S::DiskAttached, "disk-attached", Started, "disk", "disk of {services} attached on {node}"),
-        kind_info(S::LinkLost, "link-lost", Failed, "link", "replication link of {services} lost on {node}: {detail}"),
-        kind_info(S::LinkConnected, "link-connected", Started, "link", "replication link of {services} connected between {node} and {detail}"),
-        kind_info(S::SplitBrain, "split-brain", Failed, "replication", "split brain of {services} between {node} and {detail}"),
-        kind_info(S::ResyncStarted, "resync-started", Started, "resync", "resync of {services} from {node} to {detail} started"),
-        kind_info(S::ResyncFinished, "resync-finished", Stopped, "resync", "resync of {services} from {node} to {detail} finished"),
-        kind_info(S::ResyncInterrupted, "resync-interrupted", Failed, "resync", "resync of {services} from {node} to {detail} was interrupted"),
-        kind_info(S::VerifyPassed, "verify-passed", Stopped, "verify", "verify of {services} passed on {node}: {detail}"),
-        kind_info(S::VerifyFailed, "verify-failed", Failed, "verify", "verify of {services} failed on {node}: {detail}"),
-        kind_info(S::Resized, "resized", Stopped, "resize", "volume {services} resized to {detail}"),
-        kind_info(S::Restored, "restored", Stopped, "restore", "restore of {services} finished on {node}: {detail}"),
-        kind_info(S::RestoreFailed, "restore-failed", Failed, "restore", "restore of {services} failed on {node}: {detail}"),
-        kind_info(S::VolumeCreated, "volume-created", Stopped, "creation", "volume {services} created on {node}: {detail}"),
-        kind_info(S::VolumeDeleted, "volume-deleted", Stopped, "deletion", "volume {services} deleted on {node}"),
-        kind_info(S::VolumeRenamed, "volume-renamed", Stopped, "renaming", "volume {detail} renamed to {services}"),
-        kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
-        kind_info(S::VolumeImported, "volume-imported", Stopped, "import", "volume {services} imported on {node}: {detail}"),
-        kind_info(S::ClusterRebuilt, "cluster-rebuilt", Stopped, "rebuild", "cluster {services} rebuilt on {node} without {detail}"),
-        kind_info(S::DiskKept, "disk-kept", Failed, "former disk", "disk of {services} that may have newer data kept on {node}: {detail}"),
-        kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
-        kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
-        kind_info(S::VolumeAttached, "volume-attached", Started, "attachment", "volume {services} attached on {node}"),
-        kind_info(S::VolumeDetached, "volume-detached", Stopped, "attachment", "volume {services} detached from {node}"),
-        kind_info(S::AttachmentLost, "attachment-lost", Failed, "attachment", "attachment of {services} lost on {node}: {detail}"),
-        kind_info(S::HostAdded, "host-added", Stopped, "host addition", "host {node} added to volume {services}"),
-        kind_info(S::HostRemoved, "host-removed", Stopped, "host removal", "host {node} removed from volume {services}"),
-        kind_info(S::Exported, "exported", Started, "export", "volume {services} exported to {detail}"),
-        kind_info(S::Unexported, "unexported", Stopped, "export", "export of {services} to {detail} removed"),
-        kind_info(S::SnapshotCreated, "snapshot-created", Stopped, "snapshot", "snapshot {detail} of {services} created on {node}"),
-        kind_info(S::SnapshotDeleted, "snapshot-deleted", Stopped, "snapshot deletion", "snapshot {detail} of {services} deleted"),
-        kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
-        kind_info(S::SnapshotStored, "snapshot-stored", Stopped, "snapshot storage", "snapshot {detail} of {services} stored on {node}"),
-        kind_info(S::SnapshotLost, "snapshot-lost", Failed, "snapshot storage", "snapshot {detail} of {services} lost on {node}"),
-        kind_info(S::ChangeRequested, "change-requested", Stopped, "request", "change of {services} requested on {node} by {detail}"),
-        kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
-        kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
-        kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),
-        kind_info(S::BlocksHealed, "blocks-healed", Failed, "checksum", "damaged blocks of {services} healed on {node}: {detail}"),
-        kind_info(S::BlocksBad, "blocks-bad", Failed, "healing", "damaged blocks of {services} cannot be healed on {node}: {detail}"),
-        kind_info(S::ScrubFinished, "scrub-finished", Stopped, "scrub", "scrub of {services} finished on {node}"),
-        kind_info(S::CopyLeftBehind, "copy-left-behind", Failed, "copy", "copy of {services} on {node} left behind: {detail}"),
-        kind_info(S::NodeStalled, "node-stalled", Stopped, "stall", "{node} stalled or was unreachable for {detail} s, too long for the timeouts \"{services}\"; see `shimai cluster timeouts`"),
-    ]
-};
-
-impl StorageKind {
-    fn kind_info(self) -> Option<&'static KindInfo> {
-        KIND_INFO.iter().find(|kind_info| kind_info.kind == self)
-    }
-
-    /// The name in JSON and in alerts, such as `disk-failed`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        self.kind_info().map_or("unknown", |kind_info| kind_info.name)
-    }
-
-    /// Whether the event reduces redundancy or needs an operator.
-    pub(crate) fn is_failure(self) -> bool {
-        self == Self::DiskDetached || self.kind_info().is_some_and(|kind_info| kind_info.stored_as == EventKind::Failed)
-    }
-
-    pub(super) fn phrase(self) -> &'static str {
-        self.kind_info().map_or("", |kind_info| kind_info.phrase)
-    }
-
-    const fn is_about_link(self) -> bool {
-        matches!(self, Self::LinkLost | Self::LinkConnected | Self::SplitBrain)
-    }
-}
-
-impl TimelineEvent {
-    /// For a storage event: its kind, and the resource or `RESOURCE/VOLUME`.
-    #[must_use]
-    pub fn storage(&self) -> Option<(StorageKind, &str)> {
-        let [service] = self.services.as_slice() else { return None };
-        let (object, subject) = service.split_once(" of ")?;
-        KIND_INFO
-            .iter()
-            .find(|kind_info| kind_info.stored_as == self.kind && kind_info.object == object)
-            .map(|kind_info| (kind_info.kind, subject))
-    }
-
-    /// The event as `timeline --json` prints it.
-    #[must_use]
-    pub fn json(&self) -> String {
-        serde_json::to_string(&self.json_keys()).expect("its keys are strings")
-    }
-
-    /// The keys of the event's JSON. A storage event has the key `storage` in addition.
-    #[must_use]
-    pub fn json_keys(&self) -> impl Serialize {
-        #[derive(Serialize)]
-        struct JsonEvent<'a> {
-            #[serde(flatten)]
-            event: &'a TimelineEvent,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            storage: Option<StorageKind>,
-        }
-        JsonEvent { event: self, storage: self.storage().map(|(kind, _)| kind) }
-    }
-}
 
 impl Timeline {
     /// Adds the events of a storage report, if the attribute holds one. `status` is the state before the report.
@@ -254,34 +23,33 @@ impl Timeline {
 
     /// Adds a storage event, unless its kind is from a later release.
     pub(crate) fn add_storage(&mut self, event: &StorageEvent) {
-        if let Some(kind_info) = event.kind.kind_info() {
-            let service = [kind_info.object, &event.subject].join(" of ");
-            self.add(Some(event.at), kind_info.stored_as, &event.node, [&service], &event.detail);
+        if event.kind.is_storage() {
+            self.add(Some(event.at), event.kind, &event.node, [&event.subject], &event.detail);
         }
     }
 
     /// Whether the event repeats the latest of its class. Both nodes see link changes and resizes, and both report them.
     fn is_reported_by_peer(&self, status: &Status, event: &StorageEvent) -> bool {
-        let mut earlier = self.after(0).rev().filter_map(|old| {
-            old.storage().filter(|(_, subject)| *subject == event.subject).map(|(kind, _)| (kind, old))
-        });
+        let mut earlier = self.after(0).rev().filter(|old| old.subject() == event.subject);
         match event.kind {
-            StorageKind::Resized => {
-                earlier.find(|(kind, _)| *kind == event.kind).is_some_and(|(_, old)| old.detail == event.detail)
+            EventKind::Resized => {
+                earlier.find(|old| old.kind == event.kind).is_some_and(|old| old.detail == event.detail)
             }
-            new if new.is_about_link() => {
+            new if is_about_link(new) => {
                 let link = Link::of(status, &event.node, &event.detail);
                 earlier
-                    .find(|(kind, old)| {
-                        kind.is_about_link() && link.may_equal(Link::of(status, &old.node, &old.detail))
-                    })
-                    .is_some_and(|(old, _)| {
-                        old == new || (old, new) == (StorageKind::SplitBrain, StorageKind::LinkLost)
+                    .find(|old| is_about_link(old.kind) && link.may_equal(Link::of(status, &old.node, &old.detail)))
+                    .is_some_and(|old| {
+                        old.kind == new || (old.kind, new) == (EventKind::SplitBrain, EventKind::LinkLost)
                     })
             }
             _ => false,
         }
     }
+}
+
+const fn is_about_link(kind: EventKind) -> bool {
+    matches!(kind, EventKind::LinkLost | EventKind::LinkConnected | EventKind::SplitBrain)
 }
 
 /// The other node of an event about a link, a resync or a copy, if the event names one.
@@ -312,15 +80,16 @@ impl<'a> Link<'a> {
 }
 
 fn is_same(old: &TimelineEvent, event: &StorageEvent) -> bool {
-    old.storage() == Some((event.kind, &event.subject)) && (old.at, &old.node) == (event.at, &event.node)
+    old.is_about(event.kind, &event.subject) && (old.at, &old.node) == (event.at, &event.node)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::StorageKind as S;
+    use super::EventKind as S;
     use super::*;
     use crate::state::history::Report;
     use crate::state::storage::StorageCondition;
+    use crate::state::stored::event::STORAGE_FORMS;
     use crate::state::timeline::format_events;
     use crate::state::{ClusterState, Entry, LeaderId};
     use crate::status::Timestamp;
@@ -337,13 +106,13 @@ mod tests {
     }
 
     fn kinds(state: &ClusterState) -> Vec<S> {
-        state.timeline.after(0).filter_map(|it| Some(it.storage()?.0)).collect()
+        state.timeline.after(0).map(|it| it.kind).filter(|kind| kind.is_storage()).collect()
     }
 
     /// Monitoring matches on these: a line may be added, and none may change.
     #[test]
     fn every_kind_is_stored_recognized_and_has_its_stable_phrase() {
-        let (mut state, all) = (ClusterState::default(), KIND_INFO.map(|kind_info| kind_info.kind));
+        let (mut state, all) = (ClusterState::default(), STORAGE_FORMS.map(|form| form.0));
         report(&mut state, "N", 0, &all);
         assert_eq!(kinds(&state), all);
         let lines: Vec<String> =
@@ -397,6 +166,23 @@ N stalled or was unreachable for D s, too long for the timeouts \"R\"; see `shim
         for (event, kind) in state.timeline.after(0).zip(all) {
             assert!(event.json().ends_with(&format!(r#""storage":"{}"}}"#, kind.name())), "{}", event.json());
         }
+    }
+
+    #[test]
+    fn report_with_a_kind_that_is_not_about_storage_adds_nothing() {
+        let mut state = ClusterState::default();
+        report(&mut state, "a", 0, &[S::NodeLost, S::Unknown]);
+        assert_eq!(state.timeline.last(), 0);
+    }
+
+    #[test]
+    fn storage_event_does_not_hide_the_cause_of_a_restart() {
+        let mut timeline = Timeline::default();
+        let service = "data".to_owned();
+        timeline.add(None, S::Failed, "a", [&service], "");
+        timeline.add_storage(&StorageEvent::new(S::LinkLost, Timestamp(1), &service, "a", ""));
+        timeline.add(None, S::Stopped, "a", [&service], "");
+        assert_eq!(Vec::from_iter(timeline.after(0).map(|it| it.cause)), [None, None, Some(1)]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shimai_cluster::state::storage::{StorageCondition, StorageEvent, StorageProblem};
-use shimai_cluster::state::timeline::StorageKind as Kind;
+use shimai_cluster::state::timeline::EventKind as Kind;
 use shimai_cluster::status::Timestamp;
 use shimai_control::causes::DisconnectCause;
 use shimai_control::checksums::ChecksumStatus;

@@ -3,7 +3,7 @@
 //! A failing disk can damage thousands of blocks, and the timeline keeps 300 events. So a rising counter is reported
 //! only when it has grown tenfold, or after a quiet period.
 
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_cluster::status::Timestamp;
 use shimai_control::checksums::ChecksumStatus;
 
@@ -60,22 +60,22 @@ impl ChecksumTracker {
         status: Option<&ChecksumStatus>,
         reader: Reader,
         now: Timestamp,
-    ) -> Vec<(StorageKind, String)> {
+    ) -> Vec<(EventKind, String)> {
         let (before, mut events) = (std::mem::replace(&mut self.status, status.cloned()), Vec::new());
         let Some(status) = status else { return events };
         let (healed, bad) = (status.healed_blocks, status.bad_blocks);
         if self.healed.is_due(healed, now.0) {
-            events.push((StorageKind::BlocksHealed, format!("{healed} since the volume started there")));
+            events.push((EventKind::BlocksHealed, format!("{healed} since the volume started there")));
         }
         // A scrub finds damage faster than the peers heal it.
         let is_scrubbing = status.scrub_percent.is_some() || reader == Reader::Verify;
         if let (true, Some(offset)) = (!is_scrubbing && self.bad.is_due(bad, now.0), status.bad_offsets.first()) {
-            events.push((StorageKind::BlocksBad, format!("{bad}, the first at byte {offset}")));
+            events.push((EventKind::BlocksBad, format!("{bad}, the first at byte {offset}")));
         }
         if status.scrubbed_at_s.is_some() && before.is_some_and(|it| it.scrubbed_at_s != status.scrubbed_at_s) {
             self.healed_and_checked = std::mem::replace(&mut self.healed_before_scrub, healed);
             self.lost_at_scrub = status.lost_checksums;
-            events.push((StorageKind::ScrubFinished, String::new()));
+            events.push((EventKind::ScrubFinished, String::new()));
         }
         if !is_scrubbing && reader == Reader::Clients {
             self.healed_before_scrub = healed;
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!((count, tracker.findings().unwrap().1), (4, 1001));
         (status.healed_blocks, status.scrubbed_at_s) = (1002, Some(700));
         let kinds = tracker.observe(Some(&status), Reader::Clients, Timestamp(700)).into_iter().map(|(kind, _)| kind);
-        assert!(kinds.eq([StorageKind::BlocksHealed, StorageKind::ScrubFinished]));
+        assert!(kinds.eq([EventKind::BlocksHealed, EventKind::ScrubFinished]));
         assert_eq!(tracker.findings().unwrap().1, 1);
         status.scrubbed_at_s = Some(800);
         tracker.observe(Some(&status), Reader::Clients, Timestamp(800));

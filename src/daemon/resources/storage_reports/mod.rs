@@ -15,7 +15,7 @@ use shimai_cluster::agent_tools::{AttributeScope, ToolReply, ToolRequest};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::changes::{ChangeCursor, ChangedKey};
 use shimai_cluster::state::storage::{self, StorageCondition, StorageEvent, StorageReport};
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_cluster::status::Timestamp;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_engine::ObserverCallback;
@@ -86,8 +86,8 @@ impl Queue {
     fn forget_ended_link_losses(&mut self) {
         let mut reconnected = BTreeSet::new();
         for change in std::mem::take(&mut self.waiting).into_iter().rev() {
-            reconnected.extend((change.event.kind == StorageKind::LinkConnected).then(|| change.peer.clone()));
-            if change.event.kind != StorageKind::LinkLost || !reconnected.contains(&change.peer) {
+            reconnected.extend((change.event.kind == EventKind::LinkConnected).then(|| change.peer.clone()));
+            if change.event.kind != EventKind::LinkLost || !reconnected.contains(&change.peer) {
                 self.waiting.push_front(change);
             }
         }
@@ -151,7 +151,7 @@ impl StorageReports {
     }
 
     /// Adds an event that the resource's thread cannot see, such as a restore.
-    pub(crate) fn add(&self, kind: StorageKind, resource: &str, node: &str, detail: &str) {
+    pub(crate) fn add(&self, kind: EventKind, resource: &str, node: &str, detail: &str) {
         let event = StorageEvent::new(kind, now(), resource, node, detail);
         self.update(resource, |queue| queue.push(StorageChange { event, peer: String::new(), is_left_to_peer: false }));
     }
@@ -233,7 +233,7 @@ pub(crate) async fn publish(node: Arc<Node>) {
 mod tests {
     use super::*;
 
-    fn queue(kinds: &[StorageKind]) -> Queue {
+    fn queue(kinds: &[EventKind]) -> Queue {
         let mut queue = Queue::default();
         for kind in kinds {
             queue.push(StorageChange {
@@ -247,20 +247,20 @@ mod tests {
 
     #[test]
     fn report_is_repeated_with_the_same_numbers_until_it_is_committed() {
-        let (mut queue, state) = (queue(&[StorageKind::DiskFailed]), ClusterState::default());
+        let (mut queue, state) = (queue(&[EventKind::DiskFailed]), ClusterState::default());
         let first = queue.report(&state, None, 1).unwrap();
-        queue.waiting = self::queue(&[StorageKind::DiskAttached]).waiting;
+        queue.waiting = self::queue(&[EventKind::DiskAttached]).waiting;
         assert_eq!(queue.report(&state, None, 1).as_ref(), Some(&first));
         queue.on_committed();
         let second = queue.report(&state, Some(&first), 1).unwrap();
-        assert_eq!((second.first, second.events[0].kind), (1, StorageKind::DiskAttached));
+        assert_eq!((second.first, second.events[0].kind), (1, EventKind::DiskAttached));
         queue.on_committed();
         assert_eq!(queue.report(&state, Some(&second), 1), None);
     }
 
     #[test]
     fn queue_is_bounded_and_keeps_a_link_loss_that_has_not_ended() {
-        use StorageKind::{DiskFailed, LinkConnected, LinkLost};
+        use EventKind::{DiskFailed, LinkConnected, LinkLost};
         assert_eq!(queue(&[DiskFailed; QUEUE_MAX + 1]).waiting.len(), QUEUE_MAX);
         let mut queue = queue(&[LinkLost, DiskFailed, LinkConnected, LinkLost]);
         queue.forget_ended_link_losses();
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn loss_of_one_link_is_kept_when_another_link_connects() {
-        let mut queue = queue(&[StorageKind::LinkLost, StorageKind::LinkLost, StorageKind::LinkConnected]);
+        let mut queue = queue(&[EventKind::LinkLost, EventKind::LinkLost, EventKind::LinkConnected]);
         queue.waiting[0].peer = "c".into();
         queue.forget_ended_link_losses();
         assert!(queue.waiting.iter().map(|change| change.peer.as_str()).eq(["c", "b"]));

@@ -6,7 +6,7 @@ use shimai_api::{ErrorKind, Note, build};
 use shimai_backup::listing::ON_DEMAND;
 use shimai_cluster::catalog::{self, Edit, Goal};
 use shimai_cluster::state::ClusterState;
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_model::Error;
 
 use super::context::Context;
@@ -104,7 +104,7 @@ async fn start(context: &Context, state: &ClusterState, mut start: Start) -> Res
     if context.record().is_none() {
         let detail = format!("{} ({})", record.caller, record.command);
         let add_event = |edit: &mut Edit<'_>| {
-            edit.event(StorageKind::ChangeRequested, &start.job.volume, context.node.name(), &detail);
+            edit.event(EventKind::ChangeRequested, &start.job.volume, context.node.name(), &detail);
             Ok(())
         };
         manager.update_catalog(add_event).await?;

@@ -23,7 +23,7 @@ use shimai_api::view::{BackupJobView, BackupJobsView, OperationState};
 use shimai_api::{ErrorKind, build};
 use shimai_backup::Job;
 use shimai_cluster::catalog::{self, Edit};
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_control::Response;
 use shimai_io::clock;
@@ -258,8 +258,8 @@ async fn back_up(node: &Node, start: Start, reporter: &Reporter) -> Result<(), E
     };
     let (result, ()) = tokio::join!(take, report);
     let (kind, text) = match &result {
-        Ok(finished) => (StorageKind::BackupFinished, finished.summary.join("; ")),
-        Err(error) => (StorageKind::BackupFailed, error.to_string()),
+        Ok(finished) => (EventKind::BackupFinished, finished.summary.join("; ")),
+        Err(error) => (EventKind::BackupFailed, error.to_string()),
     };
     let detail: String = single_line(&text).chars().take(EVENT_CHARACTERS_MAX).collect();
     if let Some(manager) = node.try_manager() {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use shimai_backup::requests::{PrimaryRequest, RelayReply};
 use shimai_cluster::catalog;
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_io::random::random_u64;
 use shimai_io::task::{boxed, spawn};
 use shimai_io::tcp::{self, StreamOptions};
@@ -192,7 +192,7 @@ pub(crate) async fn perform(
         PrimaryRequest::Status => out.send(encode(&node.require(name)?.status().await?)).await,
         PrimaryRequest::Step(step) => super::perform_step(node, name, step, out).await?,
         PrimaryRequest::Report { is_done, detail } => {
-            let kind = if is_done { StorageKind::Restored } else { StorageKind::RestoreFailed };
+            let kind = if is_done { EventKind::Restored } else { EventKind::RestoreFailed };
             node.storage_reports.add(kind, name, node.name(), &detail);
             out.send(encode(&())).await;
         }

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Once};
 
 use shimai_cluster::catalog::Disk;
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_engine::SnapshotHealer;
 use shimai_model::units::BLOCK_BYTES;
 
@@ -107,10 +107,10 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
         node.storage_reports.add(kind, &disk.volume, node.name(), &detail);
     };
     if news.has_first_healed {
-        report(StorageKind::BlocksHealed, healed, damaged[0].block);
+        report(EventKind::BlocksHealed, healed, damaged[0].block);
     }
     if news.has_first_bad {
-        report(StorageKind::BlocksBad, bad.len(), bad[0]);
+        report(EventKind::BlocksBad, bad.len(), bad[0]);
     }
     Ok(())
 }

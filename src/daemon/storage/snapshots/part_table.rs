@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 use shimai_checksums::Entry;
 use shimai_cluster::catalog::{Disk, DiskId};
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_engine::offline::{DiskImage, OtherCopies, RegionRecovery};
 use tokio::runtime::Handle;
 
@@ -147,7 +147,7 @@ pub(super) fn recover(node: &Arc<Node>, disk: &Disk) -> Result<(), TransferError
     scrub_records::save(node);
     if let Some(snapshot) = snapshot_name(node, disk).filter(|_| results.contains(&RegionRecovery::Recovered)) {
         let detail = format!("the checksums of the snapshot {snapshot}");
-        node.storage_reports.add(StorageKind::BlocksHealed, &disk.volume, node.name(), &detail);
+        node.storage_reports.add(EventKind::BlocksHealed, &disk.volume, node.name(), &detail);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_checksums::block_crc;
 use shimai_cluster::catalog::{Disk, DiskId};
-use shimai_cluster::state::timeline::StorageKind;
+use shimai_cluster::state::timeline::EventKind;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
@@ -144,7 +144,7 @@ impl PartCheck {
             if scrub_records::change(node, disk.id, |it| it.on_checked(&[], &[], count as u64)).has_first_healed {
                 let (snapshot, offset) = (&self.snapshot, first.offset());
                 let detail = format!("{count} in the snapshot {snapshot}, from byte {offset} on");
-                node.storage_reports.add(StorageKind::BlocksHealed, &self.volume, node.name(), &detail);
+                node.storage_reports.add(EventKind::BlocksHealed, &self.volume, node.name(), &detail);
             }
         }
         healing::heal(node, disk, blocks);
