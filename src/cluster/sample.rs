@@ -11,6 +11,8 @@ use crate::grants::quorum::VoterSet;
 use crate::grants::{Grantee, Record as GrantRecord};
 use crate::report::overview::Overview;
 use crate::scheduler::{effective, schedule};
+use crate::state::changes::ChangedKey;
+use crate::state::grants::GrantLedger;
 use crate::state::history::Report;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use crate::status::plan::Plan;
@@ -55,7 +57,8 @@ impl Sample {
             counted: in_sync.iter().map(|node| ((*node).to_owned(), INCARNATION)).collect(),
             ..GrantRecord::default()
         };
-        self.state.grants = serde_json::from_value(serde_json::json!({ "records": { "data": record } })).unwrap();
+        self.state.grants = GrantLedger::with_record("data", record);
+        self.state.changes.record(ChangedKey::Everything);
     }
 
     pub(crate) fn report(&mut self, report: Report) {

@@ -223,7 +223,7 @@ impl Manager {
             let _ = timeout(limit, async { states.wait_for(|state| !can_apply(state, entry)).await.is_ok() }).await;
             let state = self.consensus.latest();
             if is_confirmed || !can_apply(&state, entry) {
-                return Ok(is_confirmed || state.catalog().has_applied(id));
+                return Ok(is_confirmed || state.catalog.has_applied(id));
             }
             if self.should_give_up(deadline) {
                 return Err(ProposeError::Unknown("this node has lost its leader".into()).into());
@@ -262,7 +262,7 @@ impl Manager {
     pub fn writable_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, Error>> {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
-            let catalog = state.catalog();
+            let catalog = &state.catalog;
             let is_unused = catalog.next_slot == 0 && catalog.volumes.is_empty() && catalog.pools.is_empty();
             if is_unused { self.wait_for_joined_nodes().await } else { Ok(state) }
         })

@@ -83,7 +83,7 @@ format!("the scheduler has failed: {why}"),
         if self.isolation().is_none() {
             let (state, planned) = self.planned();
             overview = overview.without_past_failures(&planned.configuration, &planned.status, now());
-            let work = state.members.len().pow(2) * state.catalog().volumes.len();
+            let work = state.members.len().pow(2) * state.catalog.volumes.len();
             let risks = if work <= LOSS_PREDICTION_WORK_MAX { self.loss_risks(&state) } else { Vec::new() };
             warnings.extend(health::of_failover(&state, &planned.configuration, &risks));
             warnings.extend_from_slice(planned.broken_promises.get_or_init(|| health::of_promises(&state, now())));
@@ -153,7 +153,7 @@ format!("the scheduler has failed: {why}"),
             return Some(command);
         }
         let configurations = (&effective::written(&state), &*planned.configuration);
-        let has_copy = state.catalog().volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
+        let has_copy = state.catalog.volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
         or_empty(|| {
             advice::start_command(configurations, &planned.status, now(), &planned.plan, (resource, node), has_copy)
         })

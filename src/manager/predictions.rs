@@ -76,7 +76,7 @@ impl Manager {
         };
         let Some(configuration) = changed else { return Vec::new() };
         let mut change = ConfigurationChange { configuration, ..ConfigurationChange::default() };
-        shimai_cluster::catalog::keep_hosts_running(state.catalog(), &mut change);
+        shimai_cluster::catalog::keep_hosts_running(&state.catalog, &mut change);
         self.stop_warnings(PlannedChange::Configure(&change.configuration))
     }
 

@@ -220,7 +220,7 @@ impl Manager {
         let mut output = json!({
             "has-quorum": has_quorum, "votes": voting.all(), "votes-needed": voting.needed(),
             "votes-present": voting.votes(|it| it.is_heard), "survives-any-loss": voting.survives_any_loss(),
-            "voters-max": state.catalog().voters_max, "members": members.collect::<Value>(), "warnings": warnings,
+            "voters-max": state.catalog.voters_max, "members": members.collect::<Value>(), "warnings": warnings,
         });
         if is_explained {
             output["losses"] = forecast::losses_json(&voting, &self.loss_risks(&state));

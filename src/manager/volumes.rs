@@ -66,7 +66,7 @@ impl Manager {
     ) -> Result<(), Error> {
         let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
-            if self.consensus.latest().catalog().volumes.contains_key(&reference.resource)
+            if self.consensus.latest().catalog.volumes.contains_key(&reference.resource)
                 && reference.is_of_volume_zero()
             {
                 continue;
@@ -119,7 +119,7 @@ pub(crate) fn probed_resource(request: &NodeRequest) -> Option<String> {
 
 /// Records in the log whether this node defines a resource. If that fails, a start here fails with the reason.
 pub(crate) async fn publish_definition(consensus: &Consensus, resource: &str) {
-    if consensus.latest().catalog().volumes.contains_key(resource) {
+    if consensus.latest().catalog.volumes.contains_key(resource) {
         set_attribute(consensus, VolumeDefinition::Missing(Vec::new()).attribute(resource).0, None).await;
     } else if let Some(definition) = request_definition(consensus, consensus.node(), resource).await {
         let (name, value) = definition.attribute(resource);

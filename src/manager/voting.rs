@@ -27,7 +27,7 @@ const SHOWN_DISTANCE_MIN: Duration = Duration::from_millis(25);
 
 /// What the commands can change.
 fn rules(state: &ClusterState) -> impl PartialEq + use<> {
-    (state.votes.clone(), state.catalog().voters_max)
+    (state.votes.clone(), state.catalog.voters_max)
 }
 
 impl Manager {
@@ -139,7 +139,7 @@ impl Manager {
         if is_explained && !self.consensus.has_quorum().current() {
             lines.push("If the missing members are lost for good, run `shimai cluster rebuild --dry-run`.".to_owned());
         }
-        lines.extend(state.catalog().voters_max.map(|limit| format!("The cluster keeps {limit} voters.")));
+        lines.extend(state.catalog.voters_max.map(|limit| format!("The cluster keeps {limit} voters.")));
         let others: Vec<&str> =
             view.current.iter().filter(|(_, votes)| **votes == 0).map(|(name, _)| name.as_str()).collect();
         lines.extend((!others.is_empty()).then(|| format!("Members without a vote: {}", others.join(", "))));

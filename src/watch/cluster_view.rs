@@ -24,7 +24,7 @@ pub struct MemberFacts {
 /// The view without the fields that describe the replying node.
 pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
     let mut view = build!(ClusterView { name: state.name.clone(), members: members(state, facts) });
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         view.attachments.extend(volume.attachment.clone().map(|it| (name.clone(), attachment_view(it))));
         for (_, lost) in volume.lost_attachments.iter().filter(|(node, _)| state.members.contains_key(*node)) {
             let (attachment, reason) = (attachment_view(lost.attachment.clone()), lost.reason.clone());
@@ -37,7 +37,7 @@ pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
 /// The members in the order of their names.
 pub fn members(state: &ClusterState, facts: &MemberFacts) -> Vec<MemberView> {
     let mut members: Vec<_> = state.members.iter().map(|(name, it)| member_view(state, facts, name, it)).collect();
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         let needed = catalog::needed_copies(state, name, volume);
         for member in members.iter_mut().filter(|it| volume.host(&it.name).is_some()) {
             let node = member.name.as_str();

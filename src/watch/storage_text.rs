@@ -99,9 +99,9 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
 
 /// Offers the replaced disks of a volume that has lost its in-sync copies.
 pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> {
-    let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
+    let nodes = state.catalog.volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
     let explain = |node: &str, command: String| {
-        let copy = state.catalog().volumes.get(name).and_then(|volume| volume.copies.get(node));
+        let copy = state.catalog.volumes.get(name).and_then(|volume| volume.copies.get(node));
         if copy.is_some_and(|copy| copy.backlog.old_data == Some(OldData::BeforeRollback)) {
             return Code::OldDisk.finding(
                 name,

@@ -26,7 +26,7 @@ pub const SECRET_MASK: &str = "****";
 
 /// Builds the view from the log alone, so without the usage of pools and without URIs.
 pub fn of(state: &ClusterState) -> StorageView {
-    let catalog = state.catalog();
+    let catalog = &state.catalog;
     let default = catalog::Pool::default();
     let mut disks: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for (node, disk) in catalog.disks() {
@@ -269,7 +269,7 @@ fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleV
 
 /// The version of the view: a sum of counters that only grow. The timeline counts the arrivals and losses of nodes.
 pub fn version(state: &ClusterState) -> u64 {
-    state.catalog().version + state.timeline.last() + state.grants.version()
+    state.catalog.version + state.timeline.last() + state.grants.version()
 }
 
 pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {

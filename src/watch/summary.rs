@@ -34,7 +34,7 @@ pub struct ManagedVolumes<'a> {
 impl<'a> ManagedVolumes<'a> {
     pub fn of(state: &'a ClusterState) -> Self {
         let services = state.configuration().map(effective::granted_volumes).unwrap_or_default();
-        let names = services.values().chain(state.catalog().volumes.keys()).cloned().collect();
+        let names = services.values().chain(state.catalog.volumes.keys()).cloned().collect();
         Self { state, names, services }
     }
 
@@ -141,7 +141,7 @@ fn managed_volume(state: &ClusterState, name: &str, has_quorum: bool) -> VolumeS
     let mut row = build!(VolumeSummary { state: VolumeState::Ready, primary: primary.map(str::to_owned) });
     let condition = |node: &str| StorageReport::stored(&state.status, node, name).map(|report| report.condition);
     let mut hosts = BTreeSet::new();
-    if let Some(volume) = state.catalog().volumes.get(name) {
+    if let Some(volume) = state.catalog.volumes.get(name) {
         let view = storage_view::volume_view(state, name, volume);
         (row.is_in_catalog, row.size, row.state, row.labels) = (true, Some(view.size), view.state, view.labels);
         hosts.extend(view.copies.into_iter().chain(view.diskless_hosts).map(|copy| copy.node));

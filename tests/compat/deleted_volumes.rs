@@ -34,7 +34,7 @@ fn deleted_volume_leaves_nothing_but_the_bounded_histories() {
 
 /// The keys of all maps that have an entry for each volume or service, and every value that names the deleted volume.
 fn keys(state: &ClusterState) -> BTreeSet<String> {
-    let mut grants = serde_json::to_value(&state.grants).unwrap();
+    let mut grants = serde_json::to_value(state).unwrap()["grants"].take();
     grants["catalog"]["requests"].take();
     let mut keys = BTreeSet::new();
     for (node, status) in &state.status.nodes {

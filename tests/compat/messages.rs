@@ -132,9 +132,18 @@ fn agent_queries_and_device_requests_keep_every_field() {
     assert_samples_survive::<agents::DeviceReply>("control/device-reply");
 }
 
+/// Checks samples of the key `grants` of a snapshot, which also has the catalog.
+fn assert_grants_survive(name: &str) {
+    let mut snapshot = serde_json::to_value(state::ClusterState::default()).unwrap();
+    for line in golden(&format!("{name}.jsonl")).lines() {
+        snapshot["grants"] = serde_json::from_str(line).unwrap();
+        crate::samples::assert_survives::<state::ClusterState>(name, snapshot.to_string().as_bytes());
+    }
+}
+
 #[test]
 fn catalog_and_multi_copy_records_keep_every_field() {
-    assert_samples_survive::<grants::GrantLedger>("members/grants");
+    assert_grants_survive("members/grants");
     assert_samples_survive::<catalog::GrantChange>("members/grant-change");
     assert_samples_survive::<grants::CopyEntry>("members/copy-entry");
     assert_samples_survive::<storage::StorageReport>("members/storage-report");

@@ -28,7 +28,7 @@ use shimai_model::mutants::Mutant;
 #[must_use]
 pub fn has_good_copy(state: &ClusterState, name: &str) -> bool {
     state
-        .catalog()
+        .catalog
         .volumes
         .get(name)
         .is_some_and(|volume| !Holding::of_volume(state, name, volume).good_nodes().is_empty())

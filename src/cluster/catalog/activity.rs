@@ -37,8 +37,7 @@ impl Activity {
             return Self::of_rearrangement(state, record);
         }
         let object = record.object.as_deref().unwrap_or_default();
-        let Some((name, volume)) = record.volume.as_ref().and_then(|it| state.catalog().volumes.get_key_value(it))
-        else {
+        let Some((name, volume)) = record.volume.as_ref().and_then(|it| state.catalog.volumes.get_key_value(it)) else {
             return super::evacuation::activity(state, object, record);
         };
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {

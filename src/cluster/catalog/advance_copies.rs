@@ -48,13 +48,13 @@ enum DueChange<'a> {
 /// Whether [`advance_copies`] may have anything to do.
 #[must_use]
 pub fn has_due_copy_changes(state: &ClusterState) -> bool {
-    state.catalog().volumes.iter().any(|(name, volume)| due_change(state, name, volume).is_some())
+    state.catalog.volumes.iter().any(|(name, volume)| due_change(state, name, volume).is_some())
 }
 
 /// Updates the minimums, and removes the hosts that are leaving. The leader calls it, in an edit of its own.
 pub fn advance_copies(edit: &mut Edit<'_>) {
     let state = edit.state;
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         match due_change(state, name, volume) {
             Some(DueChange::Set(set)) => edit.change_grant(name, GrantChange::SetCopies { set }),
             Some(DueChange::Uncount(node)) => edit.change_grant(name, GrantChange::Uncount { node: node.into() }),
@@ -86,7 +86,7 @@ fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &'a Volume) -> Op
     let mut leaving = set.hosts.keys().map(String::as_str).filter(|node| is_leaving(state, name, node)).peekable();
     leaving.peek()?;
     // A snapshot or a clone may still need a part on the node.
-    let is_in_use = |snapshot| !is_finished(snapshot) || state.catalog().reader_of(snapshot).is_some();
+    let is_in_use = |snapshot| !is_finished(snapshot) || state.catalog.reader_of(snapshot).is_some();
     if volume.operation.is_some() || volume.snapshots.values().any(is_in_use) {
         return None;
     }

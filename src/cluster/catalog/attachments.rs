@@ -257,7 +257,7 @@ fn hopeless(state: &ClusterState, volume: &Volume) -> Option<(u64, String)> {
 /// Whether [`advance_attachments`] has anything to do.
 #[must_use]
 pub fn has_due_attachment_changes(state: &ClusterState) -> bool {
-    state.catalog().volumes.values().any(|volume| {
+    state.catalog.volumes.values().any(|volume| {
         hopeless(state, volume).is_some() || volume.temporary_hosts.iter().any(|node| !will_be_host(volume, node))
     })
 }

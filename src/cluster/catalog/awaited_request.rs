@@ -56,7 +56,7 @@ impl AwaitedRequest {
     /// The result, or `None` while the request runs.
     #[must_use]
     pub fn outcome(&self, state: &ClusterState) -> Option<Result<(), Error>> {
-        if let Some(record) = self.id.and_then(|id| state.catalog().request(id)) {
+        if let Some(record) = self.id.and_then(|id| state.catalog.request(id)) {
             return request_outcome(state, record);
         }
         if self.is_uncommitted(state) {
@@ -82,7 +82,7 @@ impl AwaitedRequest {
     /// The request's volume, unless it is gone. Its name may belong to a new one.
     fn volume<'a>(&self, state: &'a ClusterState) -> Option<&'a Volume> {
         let id = self.planned.as_ref()?.id;
-        state.catalog().volumes.get(self.name()).filter(|volume| volume.id == id)
+        state.catalog.volumes.get(self.name()).filter(|volume| volume.id == id)
     }
 
     fn is_uncommitted(&self, state: &ClusterState) -> bool {
@@ -96,7 +96,7 @@ impl AwaitedRequest {
             return match self.operation().map(|operation| &operation.kind) {
                 Some(OperationKind::Delete { .. } | OperationKind::DeleteData) => Ok(()),
                 Some(OperationKind::Rename { name })
-                    if state.catalog().volumes.get(name).is_some_and(|it| it.id == planned.id) =>
+                    if state.catalog.volumes.get(name).is_some_and(|it| it.id == planned.id) =>
                 {
                     Ok(())
                 }

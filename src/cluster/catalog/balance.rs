@@ -26,7 +26,7 @@ impl Balance {
     pub fn of(state: &ClusterState) -> Self {
         let stores = |node: &&String| member_state(state, node) == Some(MemberState::Storing) && is_online(state, node);
         let count = |node: &String| {
-            let volumes = state.catalog().volumes.iter();
+            let volumes = state.catalog.volumes.iter();
             volumes.filter(|(name, it)| it.copies.contains_key(node) && !will_leave(state, name, node)).count()
         };
         Self(state.members.keys().filter(stores).map(|node| (node.clone(), count(node))).collect())
@@ -43,7 +43,7 @@ impl Balance {
     /// them the Secondaries and then the small volumes.
     #[must_use]
     pub fn surplus_copies<'a>(&self, state: &'a ClusterState) -> Vec<(&'a str, &'a str)> {
-        let volumes = state.catalog().volumes.iter();
+        let volumes = state.catalog.volumes.iter();
         let copies = volumes.flat_map(|(name, volume)| volume.copies.keys().map(move |node| (name, volume, node)));
         let mut surplus = Vec::from_iter(copies.filter(|(_, volume, node)| !self.targets(volume, node).is_empty()));
         surplus.sort_by_key(|(name, volume, node)| {
@@ -62,7 +62,7 @@ impl Balance {
         (name, old): (&str, &str),
         offers: &NodeOffers,
     ) -> Result<NewCopy, Error> {
-        let volume = edit.state.catalog().volume(name)?;
+        let volume = edit.state.catalog.volume(name)?;
         check_may_move(edit, name, volume, old)?;
         let node = best_for_balance(edit, (name, volume), old, &self.targets(volume, old), offers)?;
         let request = NewCopy { node, replaces: Some(old.into()), ..NewCopy::default() };
@@ -99,7 +99,7 @@ fn check_may_move(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Re
 
 /// How far the last move of a request for a balance is. Its object is that move's volume. `None` if the next one is due.
 pub(super) fn balancing_move(state: &ClusterState, record: &RequestRecord) -> Option<HostMove> {
-    let (name, volume) = state.catalog().volumes.get_key_value(record.object.as_ref()?)?;
+    let (name, volume) = state.catalog.volumes.get_key_value(record.object.as_ref()?)?;
     if let Some(operation) = &volume.operation {
         return Some(HostMove::Running(Activity::of_operation(name, operation)));
     }

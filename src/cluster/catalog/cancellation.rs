@@ -29,7 +29,7 @@ pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(),
         cancel_evacuation(edit, object);
         return Ok(());
     };
-    let volume = state.catalog().volume(name)?;
+    let volume = state.catalog.volume(name)?;
     if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
         undo(edit, name, &Vec::from_iter(operation.nodes.keys().map(String::as_str)).join(", "), REASON);
         return Ok(());

@@ -36,13 +36,13 @@ fn clone_snapshots(catalog: &Catalog) -> impl Iterator<Item = ((&String, &String
 
 /// The volume and the name of each temporary snapshot whose clone is built, or will never begin.
 pub fn spent_clone_snapshots(state: &ClusterState) -> impl Iterator<Item = (&String, &String)> {
-    let spent = clone_snapshots(state.catalog()).filter(move |(_, snapshot, pending)| {
+    let spent = clone_snapshots(&state.catalog).filter(move |(_, snapshot, pending)| {
         let is_running = state.members.get(&pending.node).is_some_and(|member| {
             member.incarnation == pending.incarnation
                 && (member.kind == MemberKind::Arbiter || is_online(state, &pending.node))
         });
-        (!is_running || state.catalog().volumes.contains_key(&pending.name))
-            && state.catalog().reader_of(snapshot).is_none()
+        (!is_running || state.catalog.volumes.contains_key(&pending.name))
+            && state.catalog.reader_of(snapshot).is_none()
     });
     spent.map(|(names, ..)| names)
 }

@@ -25,7 +25,7 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
     let state = edit.state;
     edit.catalog.stopped_daemons.clear();
     if is_stopped {
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             check_not_attached(state, name, |_| true)?;
             check_no_reader(name, volume, |_| true)?;
         }
@@ -34,7 +34,7 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
         let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
         edit.catalog.stopped_daemons.extend(arbiters.filter_map(|(name, it)| Some((name.clone(), it.incarnation?))));
     }
-    Ok(edit.catalog.stopped_daemons != state.catalog().stopped_daemons)
+    Ok(edit.catalog.stopped_daemons != state.catalog.stopped_daemons)
 }
 
 /// Refuses a change that needs a Primary while the cluster is stopped.

@@ -24,7 +24,7 @@ pub fn plan_configuration(
 ) -> Result<(), Error> {
     let state = edit.state;
     let before = effective::written(state);
-    keep_hosts_running(state.catalog(), change);
+    keep_hosts_running(&state.catalog, change);
     keep_services_started(state, &before, change);
     commands::safety::keep_dependencies(&before, change, consent >= Consent::Forced);
     let exceeded = |limit: &dyn ToString| Error::of(ErrorKind::NoSpace, limit.to_string());

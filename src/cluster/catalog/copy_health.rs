@@ -82,7 +82,7 @@ pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) ->
 pub(super) fn lost_file_error(state: &ClusterState, name: &str, node: &str) -> Error {
     let message =
         format!("the disk file of {name} on {node} was removed or replaced; move it back, or replace that disk first");
-    Error::new(message).advise(match state.catalog().volumes.get(name) {
+    Error::new(message).advise(match state.catalog.volumes.get(name) {
         Some(volume) if volume.copies.len() == 1 => {
             StorageAction::AddCopy { volume: name.into(), node: "NODE".into(), is_asynchronous: false }
         }

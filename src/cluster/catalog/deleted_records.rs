@@ -16,7 +16,7 @@ const REMOVALS_MAX: usize = 64;
 pub(crate) fn deleted_records(state: &ClusterState) -> BTreeSet<&str> {
     let empty = state.grants.records().filter(|(_, record)| record.holder.is_none() && record.counted.is_empty());
     let mut names: BTreeSet<&str> = empty.map(|(name, _)| name).collect();
-    names.retain(|name| !state.catalog().volumes.contains_key(*name));
+    names.retain(|name| !state.catalog.volumes.contains_key(*name));
     if let Some(configuration) = state.configuration().filter(|_| !names.is_empty()) {
         effective::volumes(configuration).values().for_each(|resource| _ = names.remove(resource.as_str()));
     }

@@ -10,7 +10,7 @@ use crate::state::ClusterState;
 /// the disks. An attachment that has the Primary role stays until the next grant, which waits for the node's lease.
 pub(super) fn remove_references(edit: &mut Edit<'_>, node: &str) {
     let reason = format!("{node} leaves the cluster");
-    for (name, volume) in &edit.state.catalog().volumes {
+    for (name, volume) in &edit.state.catalog.volumes {
         for attachment in volume.attachments().filter(|it| it.node == node && it.forwarding.is_some()) {
             end_attachment(edit, name, attachment.id, Some(&reason));
         }
@@ -27,7 +27,7 @@ pub(super) fn remove_references(edit: &mut Edit<'_>, node: &str) {
 /// A note for each copy, diskless host and restricted service that the cluster loses with `node`.
 pub(super) fn departure_notes(state: &ClusterState, node: &str) -> Vec<String> {
     let mut notes = Vec::new();
-    for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
+    for (name, volume) in state.catalog.volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
         notes.push(match volume.is_multi_copy {
             true => format!(
                 "{name} has lost a copy; give it a new one with `shimai volume replace-copy {name} {node} NODE`"
@@ -35,7 +35,7 @@ pub(super) fn departure_notes(state: &ClusterState, node: &str) -> Vec<String> {
             false => format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"),
         });
     }
-    for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
+    for (name, _) in state.catalog.volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
         notes
             .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
     }

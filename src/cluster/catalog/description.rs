@@ -69,7 +69,7 @@ impl DiskDescription {
     #[must_use]
     pub fn is_behind_deleted_volume(&self, state: &ClusterState) -> bool {
         self.cluster == state.name
-            && !state.catalog().volumes.contains_key(&self.volume)
+            && !state.catalog.volumes.contains_key(&self.volume)
             && state
                 .grants
                 .record(&self.volume)
@@ -87,7 +87,7 @@ impl DiskDescription {
 #[must_use]
 pub fn volume_descriptions(state: &ClusterState, node: &str, name: &str) -> Vec<DiskDescription> {
     let is_described = |volume: &&Volume| !volume.copies.contains_key(node) || is_checked(state, volume, node);
-    let Some(volume) = state.catalog().volumes.get(name).filter(is_described) else { return Vec::new() };
+    let Some(volume) = state.catalog.volumes.get(name).filter(is_described) else { return Vec::new() };
     let copy = volume.copies.get(node).map(|copy| (&copy.disk, copy_role(state, name, volume)));
     let parts = volume.snapshots.iter().filter_map(|(name, snapshot)| {
         Some((&snapshot.parts.get(node).filter(|part| part.is_ready)?.disk, snapshot_role(name, snapshot)))

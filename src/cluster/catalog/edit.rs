@@ -53,7 +53,7 @@ impl<'a> Edit<'a> {
         let (grants, events, descriptions) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             state,
-            catalog: state.catalog().clone(),
+            catalog: Catalog::clone(&state.catalog),
             now,
             seed,
             grants,
@@ -174,7 +174,7 @@ impl<'a> Edit<'a> {
     /// Whether anything differs from the state that the change is based on.
     #[must_use]
     pub fn has_changes(&self) -> bool {
-        *self.state.catalog() != self.catalog
+        *self.state.catalog != self.catalog
             || !self.grants.is_empty()
             || !self.events.is_empty()
             || self.configuration.is_some()
@@ -236,7 +236,7 @@ impl<'a> Edit<'a> {
             .zip(self.configuration.as_mut())
             .and_then(|(previous, next)| KeptServices::remove(&previous.services, &mut next.services));
         let revision = self.take_revision(node).map(Arc::new);
-        let (before, after) = (self.state.catalog(), &self.catalog);
+        let (before, after) = (&self.state.catalog, &self.catalog);
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
         let added = after.tombstones.iter().filter(|(id, it)| before.tombstones.get(*id) != Some(*it));

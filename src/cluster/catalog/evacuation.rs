@@ -36,13 +36,13 @@ pub enum HostMove {
 /// The nodes that are [being evacuated](is_being_evacuated).
 #[must_use]
 pub fn evacuated_nodes(state: &ClusterState) -> BTreeSet<&str> {
-    let declared = state.catalog().members.keys().map(String::as_str).filter(|node| is_being_evacuated(state, node));
+    let declared = state.catalog.members.keys().map(String::as_str).filter(|node| is_being_evacuated(state, node));
     declared.chain(running_evacuations(state).map(|(node, _)| node)).collect()
 }
 
 /// The volumes that a node has yet to give up.
 pub fn host_moves<'a>(state: &'a ClusterState, node: &'a str) -> impl Iterator<Item = (&'a str, HostMove)> {
-    state.catalog().volumes.keys().filter_map(move |name| Some((name.as_str(), host_move(state, name, node)?)))
+    state.catalog.volumes.keys().filter_map(move |name| Some((name.as_str(), host_move(state, name, node)?)))
 }
 
 /// Whether the evacuation of a node is complete.
@@ -66,7 +66,7 @@ pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), 
 /// How far `old` is with giving up the volume `name`. `None` if nothing is left to do.
 #[must_use]
 pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove> {
-    let volume = state.catalog().volumes.get(name)?;
+    let volume = state.catalog.volumes.get(name)?;
     let is_joining =
         volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(old) || it.late_nodes.contains_key(old));
     if volume.host(old).is_none() && !is_joining {
@@ -156,7 +156,7 @@ pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &
 
 /// The resync of a pair, which drops a lost copy before its successor is filled, and the transfer of snapshots.
 fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Option<HostMove> {
-    let had_copy = || state.catalog().tombstones.values().any(|it| it.node == old && it.copy_of == Some(volume.id));
+    let had_copy = || state.catalog.tombstones.values().any(|it| it.node == old && it.copy_of == Some(volume.id));
     let behind = volume.copies.keys().find(|node| !volume.is_multi_copy && !is_in_sync(state, name, node));
     let Some(node) = behind.filter(|_| had_copy() && !enabled_services(state, name, volume).is_empty()) else {
         return Activity::of_snapshot_transfer(state, name, old).map(HostMove::Running);
@@ -171,7 +171,7 @@ fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &s
 /// Whether [`plan_host_move`] chooses a node, and so needs offers.
 #[must_use]
 pub fn needs_replacement(state: &ClusterState, name: &str, old: &str) -> bool {
-    let has_copy = state.catalog().volumes.get(name).is_some_and(|volume| volume.copies.contains_key(old));
+    let has_copy = state.catalog.volumes.get(name).is_some_and(|volume| volume.copies.contains_key(old));
     has_copy && unfinished_replacement(state, name) != Some(old)
 }
 

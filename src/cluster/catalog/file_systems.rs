@@ -79,7 +79,7 @@ fn typed_mounts<'a>(configuration: &'a Configuration, name: &str) -> Vec<TypedMo
 /// Whether a mount of the volume depends on the type of its file system.
 #[must_use]
 pub fn has_typed_mount(state: &ClusterState, name: &str) -> bool {
-    state.catalog().volumes.get(name).is_some_and(|volume| volume.mount.is_some())
+    state.catalog.volumes.get(name).is_some_and(|volume| volume.mount.is_some())
         || state.configuration().is_some_and(|configuration| !typed_mounts(configuration, name).is_empty())
 }
 
@@ -163,7 +163,7 @@ pub struct KeptCopy {
 /// The copy on `node`, if that serves a volume whose file system no node has examined since a forced grant or a rebuild.
 #[must_use]
 pub fn unexamined_copy(state: &ClusterState, node: &str, name: &str) -> Option<KeptCopy> {
-    let volume = state.catalog().volumes.get(name)?;
+    let volume = state.catalog.volumes.get(name)?;
     let history = history_id(state, name);
     let is_due = history != 0
         && history != volume.examined_history

@@ -201,7 +201,7 @@ pub fn select<'a>(
     (node, owner): (Option<&str>, Option<&str>),
     snapshot: Option<&str>,
 ) -> Result<Option<&'a Attachment>, Error> {
-    let mut matching = state.catalog().volume(name)?.attachments().filter(|it| {
+    let mut matching = state.catalog.volume(name)?.attachments().filter(|it| {
         it.forwarding.is_some()
             && it.snapshot() == snapshot
             && node.is_none_or(|node| it.node == node)
@@ -280,7 +280,7 @@ pub fn hand_over(edit: &mut Edit<'_>, name: &str, id: u64) {
 /// Whether [`attract_primary`] is due: the attachment is the writer, and no migration or move has intervened.
 #[must_use]
 pub fn may_attract_primary(state: &ClusterState, name: &str, id: u64) -> bool {
-    let volume = state.catalog().volumes.get(name).filter(|volume| volume.incoming().is_none());
+    let volume = state.catalog.volumes.get(name).filter(|volume| volume.incoming().is_none());
     let writer = volume.and_then(|volume| volume.attachment.as_ref()).filter(|it| it.id == id);
     writer.and_then(|it| it.forwarding.as_ref()).is_some_and(|it| it.attracts_primary.is_none())
 }

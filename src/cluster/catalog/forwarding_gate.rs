@@ -43,7 +43,7 @@ impl<'a> Access<'a> {
     /// Returns `None` if the attachment has ended.
     #[must_use]
     pub fn of(state: &'a ClusterState, name: &str, id: u64) -> Option<Self> {
-        let volume = state.catalog().volumes.get(name)?;
+        let volume = state.catalog.volumes.get(name)?;
         let attachment = volume.attachments().find(|it| it.id == id)?;
         let forwarding = attachment.forwarding.as_ref()?;
         let (routes, size) = match &forwarding.snapshot {
@@ -89,7 +89,7 @@ pub fn snapshot_server(state: &ClusterState, name: &str, snapshot: &str, reader:
 
 /// The online nodes that have a snapshot and run its volume. `None` if the snapshot or the volume's resource does not exist.
 pub(super) fn snapshot_sources<'a>(state: &'a ClusterState, name: &str, snapshot: &str) -> Option<Vec<&'a str>> {
-    let (name, volume) = state.catalog().volumes.get_key_value(name)?;
+    let (name, volume) = state.catalog.volumes.get_key_value(name)?;
     volume_service(state.configuration()?, name)?;
     Some(super::holding::Holding::of_snapshot(state, name, volume, volume.snapshots.get(snapshot)?).readable_nodes())
 }
@@ -101,7 +101,7 @@ pub(super) fn is_only_snapshot_source(state: &ClusterState, name: &str, node: &s
 
 /// The name of an attached snapshot that can be read only from `node`.
 pub(super) fn attached_snapshot_only_on<'a>(state: &'a ClusterState, name: &str, node: &str) -> Option<&'a str> {
-    let mut snapshots = state.catalog().volumes.get(name)?.attachments().filter_map(Attachment::snapshot);
+    let mut snapshots = state.catalog.volumes.get(name)?.attachments().filter_map(Attachment::snapshot);
     snapshots.find(|snapshot| snapshot_sources(state, name, snapshot).is_some_and(|sources| sources == [node]))
 }
 

@@ -26,7 +26,7 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
         return super::is_evacuated(state, record.object.as_deref()?).then_some(Ok(()));
     }
     let (name, node) = (record.volume.as_deref()?, record.object.as_deref().unwrap_or_default());
-    let Some(volume) = state.catalog().volumes.get(name) else {
+    let Some(volume) = state.catalog.volumes.get(name) else {
         return match record.goal {
             Goal::Committed => Some(Ok(())),
             _ => Some(Err(deleted(name))),
@@ -81,7 +81,7 @@ pub fn next_rearrangement(state: &ClusterState, record: &RequestRecord) -> Optio
         // Only the leader learns that no node can take another copy.
         return Some(super::balance::balancing_move(state, record).unwrap_or(HostMove::Due));
     }
-    let (name, volume) = state.catalog().volumes.get_key_value(record.volume.as_ref()?)?;
+    let (name, volume) = state.catalog.volumes.get_key_value(record.volume.as_ref()?)?;
     super::pool_moves::pool_move(state, name, volume, record.object.as_deref()?)
 }
 
@@ -157,7 +157,7 @@ fn snapshot_outcome(
     record: &RequestRecord,
 ) -> Option<Result<(), Error>> {
     if let Some(snapshot) = stored.snapshots.values().find(|it| Some(it.id) == record.work) {
-        let group = super::group_members(state.catalog(), snapshot);
+        let group = super::group_members(&state.catalog, snapshot);
         return (is_finished(snapshot) && group.iter().all(|(_, it)| is_finished(it))).then_some(Ok(()));
     }
     let name = record.object.as_deref().unwrap_or_default();
@@ -187,13 +187,13 @@ fn is_connected(state: &ClusterState, name: &str, volume: &Volume, node: &str) -
 /// Whether [`end_requests`] has anything to do.
 #[must_use]
 pub fn has_requests_to_end(state: &ClusterState) -> bool {
-    state.catalog().requests.iter().any(|record| record.ended.is_none() && request_outcome(state, record).is_some())
+    state.catalog.requests.iter().any(|record| record.ended.is_none() && request_outcome(state, record).is_some())
 }
 
 /// Records the end of each request whose result the base state of the edit shows.
 pub fn end_requests(edit: &mut Edit<'_>) {
     let state = edit.state;
-    for record in state.catalog().requests.iter().filter(|record| record.ended.is_none()) {
+    for record in state.catalog.requests.iter().filter(|record| record.ended.is_none()) {
         if let Some(result) = request_outcome(state, record) {
             end_request(edit, record.id, result);
         }

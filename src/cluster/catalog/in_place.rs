@@ -16,7 +16,7 @@ use crate::state::ClusterState;
 /// The volume's operation, if the nodes restart their replicas for it.
 #[must_use]
 pub fn in_place_operation<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Operation> {
-    state.catalog().volumes.get(name)?.operation.as_ref().filter(|operation| operation.is_in_place)
+    state.catalog.volumes.get(name)?.operation.as_ref().filter(|operation| operation.is_in_place)
 }
 
 /// Whether a node may stop its replica now. A Secondary that stopped before the Primary would miss writes.
@@ -36,7 +36,7 @@ pub fn may_stop_in_place(state: &ClusterState, name: &str, node: &str) -> bool {
 pub fn stop_services_for(edit: &mut Edit<'_>, name: &str, id: u64, node: &str) {
     let state = edit.state;
     let checked = check_not_pinned(state, name, |attached| attached == node)
-        .and_then(|()| check_primary_can_stop(state, name, state.catalog().volume(name)?));
+        .and_then(|()| check_primary_can_stop(state, name, state.catalog.volume(name)?));
     if let Err(refusal) = checked {
         return undo_in_place(edit, name, id, node, &refusal.message);
     }

@@ -12,7 +12,7 @@ use crate::status::Timestamp;
 /// Whether [`run_leader_pass`] may have anything to do.
 #[must_use]
 pub fn needs_leader_pass(state: &ClusterState) -> bool {
-    let catalog = state.catalog();
+    let catalog = &state.catalog;
     catalog.volumes.values().any(|volume| volume.operation.is_some())
         || has_due_attachment_changes(state)
         || catalog.tombstones.values().any(|tombstone| tombstone.identity(state) == Identity::Absent)

@@ -8,7 +8,7 @@ use crate::state::ClusterState;
 
 /// Fills in the missing numbers of the records that differ from those of `state`. The other records stay out of the entry.
 pub(super) fn add_member_numbers(state: &ClusterState, catalog: &mut Catalog) {
-    let before = state.catalog();
+    let before = &state.catalog;
     let fill = |node: &str, number: &mut Option<u64>| {
         if number.is_none() && is_node(state, node) {
             *number = Some(state.members[node].number);

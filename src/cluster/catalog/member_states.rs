@@ -29,7 +29,7 @@ const SELECTOR_ATTRIBUTE: &str = "kubernetes-selector";
 
 /// The records as the leader has to store them at the time `now`.
 pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<String, MemberRecord> {
-    let (catalog, mut records) = (state.catalog(), BTreeMap::new());
+    let (catalog, mut records) = (&state.catalog, BTreeMap::new());
     let offline = state.status.nodes.keys().filter(|node| !is_online(state, node));
     for node in catalog.members.keys().chain(offline) {
         let hosted = || catalog.volumes.values().filter(|volume| volume.host(node).is_some());
@@ -147,7 +147,7 @@ fn rebuild_limit(state: &ClusterState, name: &str, volume: &Volume) -> Option<Du
     let can_move = |(old, copy): (&String, &VolumeCopy)| {
         let is_spare = |node: &String| {
             volume.host(node).is_none()
-                && copy.disk.pool.as_ref().is_some_and(|pool| state.catalog().has_pool_on(pool, node))
+                && copy.disk.pool.as_ref().is_some_and(|pool| state.catalog.has_pool_on(pool, node))
                 && check_node(state, node).is_ok()
                 && check_stores(state, node).is_ok()
         };

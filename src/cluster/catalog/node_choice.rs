@@ -103,12 +103,12 @@ fn zone_of<'a>(configuration: &'a Configuration, node: &str) -> Option<&'a str> 
 /// A zone with several copies of a volume, and their nodes, if another zone with the volume's pool has no copy.
 #[must_use]
 pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<String>)> {
-    let (configuration, volume) = (effective::written(state), state.catalog().volumes.get(name)?);
+    let (configuration, volume) = (effective::written(state), state.catalog.volumes.get(name)?);
     let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in configuration.nodes.iter().map(|node| &node.name) {
         let has_copy = volume.copies.contains_key(node) && !will_leave(state, name, node);
         let is_possible =
-            has_copy || state.catalog().has_pool_on(&volume.pool, node) && check_stores(state, node).is_ok();
+            has_copy || state.catalog.has_pool_on(&volume.pool, node) && check_stores(state, node).is_ok();
         if let Some(zone) = zone_of(&configuration, node).filter(|_| is_possible) {
             zones.entry(zone).or_default().extend(has_copy.then(|| node.clone()));
         }

@@ -18,14 +18,14 @@ use shimai_model::error_kind::ErrorKind;
 /// The request that is moving a volume to another pool, if there is one. Its object is the pool.
 #[must_use]
 pub fn running_pool_move<'a>(state: &'a ClusterState, name: &str) -> Option<&'a RequestRecord> {
-    let mut running = state.catalog().requests.iter().filter(|it| it.ended.is_none() && it.goal == Goal::InPool);
+    let mut running = state.catalog.requests.iter().filter(|it| it.ended.is_none() && it.goal == Goal::InPool);
     running.find(|it| it.volume.as_deref() == Some(name))
 }
 
 /// The nodes whose copies are outside `pool`, in the order in which they move.
 #[must_use]
 pub fn copies_outside<'a>(state: &'a ClusterState, name: &str, pool: &str) -> Vec<&'a str> {
-    let copies = state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.copies);
+    let copies = state.catalog.volumes.get(name).into_iter().flat_map(|volume| &volume.copies);
     let outside = copies.filter(|(_, copy)| copy.disk.pool.as_deref() != Some(pool));
     let mut nodes = Vec::from_iter(outside.map(|(node, _)| node.as_str()));
     nodes.sort_by_key(|node| holder(state, name) == Some(*node));
@@ -47,7 +47,7 @@ pub(super) fn incomplete_copy<'a>(state: &ClusterState, name: &str, volume: &'a 
 /// A node lacks the pool or the room, a copy is not in sync, or an attachment keeps the Primary on its node.
 pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<(), Error> {
     let state = edit.state;
-    let volume = edit.state.catalog().volume(name)?;
+    let volume = edit.state.catalog.volume(name)?;
     check_pool(&edit.catalog, pool)?;
     if let Some(other) = running_pool_move(state, name) {
         let id = other.id;

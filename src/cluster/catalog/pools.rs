@@ -69,7 +69,7 @@ pub fn pool_nodes(state: &ClusterState, pool: &Pool) -> Vec<String> {
 /// An argument is invalid, the name or the storage belongs to another pool, or a node is offline.
 pub fn plan_pool(state: &ClusterState, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<PoolPlan, Error> {
     check_name("pool", name)?;
-    let (catalog, kind) = (state.catalog(), checked_kind(kind)?);
+    let (catalog, kind) = (&state.catalog, checked_kind(kind)?);
     if catalog.pool_kind(name).is_some_and(|existing| existing != kind) {
         return Err(Error::new(format!("pool {name} already exists")).with_kind(ErrorKind::Conflict).next("pool list"));
     }

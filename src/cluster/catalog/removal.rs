@@ -157,7 +157,7 @@ pub fn is_proof_current(before: &ClusterState, now: &ClusterState, disk: &Disk) 
             Some(Successor::Copies { name, .. }) => state.grants.record(name),
             _ => None,
         };
-        (state.catalog().tombstones.get(&disk.id), record.map(|it| (it.epoch, &it.counted)))
+        (state.catalog.tombstones.get(&disk.id), record.map(|it| (it.epoch, &it.counted)))
     });
     old == new
 }

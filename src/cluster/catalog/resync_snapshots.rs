@@ -34,13 +34,13 @@ pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Op
 #[must_use]
 pub fn has_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> bool {
     let snapshot = resync_snapshot_name(state, volume, node)
-        .and_then(|name| state.catalog().volumes.get(volume)?.snapshots.get(&name));
+        .and_then(|name| state.catalog.volumes.get(volume)?.snapshots.get(&name));
     snapshot.is_some_and(|it| it.parts.values().all(|part| part.is_ready))
 }
 
 fn resync_snapshot_name(state: &ClusterState, volume: &str, node: &str) -> Option<String> {
     let (set, record) = copy_set(state, volume).zip(state.grants.record(volume))?;
-    let entry = state.catalog().volumes.get(volume)?;
+    let entry = state.catalog.volumes.get(volume)?;
     let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
     if let Some(epoch) = discarding_force(state, volume, node, copy) {
         return Some(format!("{FORCE_PREFIX}{epoch}-{node}"));
@@ -90,7 +90,7 @@ pub(super) fn check_snapshots_are_finished(name: &str, volume: &Volume) -> Resul
 /// Whether [`finish_resync`] has anything to do.
 #[must_use]
 pub fn has_resync_to_finish(state: &ClusterState, volume: &str, node: &str) -> bool {
-    state.catalog().volumes.get(volume).filter(|entry| entry.is_multi_copy).is_some_and(|entry| {
+    state.catalog.volumes.get(volume).filter(|entry| entry.is_multi_copy).is_some_and(|entry| {
         entry.snapshots.contains_key(&[RESYNC_PREFIX, node].concat())
             || entry.copies.get(node).is_some_and(|copy| copy.forced_epoch != last_forced_epoch(state, volume))
     })
@@ -104,9 +104,8 @@ pub fn finish_resync(edit: &mut Edit<'_>, ended: &ClusterState, volume: &str, no
     if let Some(copy) = edit.catalog.volumes.get_mut(volume).and_then(|entry| entry.copies.get_mut(node)) {
         copy.forced_epoch = copy.forced_epoch.max(epoch);
     }
-    let disk = |state: &ClusterState| {
-        Some(state.catalog().volumes.get(volume)?.snapshots.get(&name)?.parts.get(node)?.disk.id)
-    };
+    let disk =
+        |state: &ClusterState| Some(state.catalog.volumes.get(volume)?.snapshots.get(&name)?.parts.get(node)?.disk.id);
     if disk(ended) == disk(edit.state) {
         // There may be none. One that a clone is reading stays until the next resync.
         let _ = delete_snapshot(edit, volume, &name);

@@ -57,9 +57,9 @@ pub(super) fn awaits_force(state: &ClusterState, name: &str) -> bool {
 /// The result is `None` for any other copy, and once a copy is in sync.
 #[must_use]
 pub fn newer_disk_command(state: &ClusterState, name: &str, node: &str) -> Option<Advice> {
-    let copy = state.catalog().volumes.get(name)?.copies.get(node)?;
+    let copy = state.catalog.volumes.get(name)?.copies.get(node)?;
     let Disk { id, path, pool, .. } = copy.newer_disk.as_ref().filter(|_| awaits_force(state, name))?;
-    Some(if state.catalog().disks().any(|(_, disk)| disk.id == *id) {
+    Some(if state.catalog.disks().any(|(_, disk)| disk.id == *id) {
         Advice::from(StorageAction::Delete { volume: name.into() })
             .note("its newer disk was imported as another volume")
     } else if pool.is_some() {
@@ -71,7 +71,7 @@ pub fn newer_disk_command(state: &ClusterState, name: &str, node: &str) -> Optio
 
 /// A [`newer_disk_command`], if no member has another copy that `primary --force` could serve.
 pub(crate) fn empty_copies_command(state: &ClusterState, name: &str) -> Option<Advice> {
-    let nodes = state.catalog().volumes.get(name)?.copies.keys().filter(|node| state.members.contains_key(*node));
+    let nodes = state.catalog.volumes.get(name)?.copies.keys().filter(|node| state.members.contains_key(*node));
     let commands: Vec<Advice> = nodes.map(|node| newer_disk_command(state, name, node)).collect::<Option<_>>()?;
     commands.into_iter().next()
 }

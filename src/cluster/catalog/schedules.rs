@@ -108,7 +108,7 @@ pub fn next_job(state: &ClusterState, volume: &str, node: &str, now: Timestamp) 
 
 fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> Option<(Timestamp, ScheduleId)> {
     let record = state
-        .catalog()
+        .catalog
         .volumes
         .get(volume)
         .filter(|it| it.operation.is_none() && it.restore.is_none() && !it.needs_resize)?;
@@ -126,7 +126,7 @@ fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> O
         JobKind::Backup => backup_runner(state, volume, schedule, runner, now) == Some(node),
     };
     let ready = record.all_schedules().filter(|(id, it)| claimed_by(state, it).is_none() && may_start(id.job, it));
-    ready.map(|(id, it)| (start_time(state.catalog(), volume, id.job, it, now), id)).min()
+    ready.map(|(id, it)| (start_time(&state.catalog, volume, id.job, it, now), id)).min()
 }
 
 /// The due time, or a little later for a snapshot schedule that has just run while another of its volumes has waited longer.
@@ -142,13 +142,13 @@ fn start_time(catalog: &Catalog, volume: &str, job: JobKind, schedule: &Schedule
 
 /// Whether a scheduled snapshot has to wait for a volume. One that no longer exists makes the run fail instead.
 fn delays_snapshots(state: &ClusterState, volume: &str) -> bool {
-    state.catalog().volumes.get(volume).is_some_and(|record| {
+    state.catalog.volumes.get(volume).is_some_and(|record| {
         record.operation.is_some()
             || record.restore.is_some()
             || record.needs_resize
             || job_runner(state, volume).is_none()
             || !record.snapshots.values().all(is_finished)
-            || snapshot_schedules_of(state.catalog(), volume).any(|(.., it)| claimed_by(state, it).is_some())
+            || snapshot_schedules_of(&state.catalog, volume).any(|(.., it)| claimed_by(state, it).is_some())
     })
 }
 
@@ -160,15 +160,15 @@ fn backup_runner<'a>(
     usual: &'a str,
     now: Timestamp,
 ) -> Option<&'a str> {
-    let Some((.., source)) = source_schedule(state.catalog(), volume, backup) else { return Some(usual) };
+    let Some((.., source)) = source_schedule(&state.catalog, volume, backup) else { return Some(usual) };
     // With equal times of day, the backup must not take the snapshot of the day before.
     let running_seconds = if source.running_on.is_some() { source.every_seconds } else { 0 };
     let is_awaited = next_start(source).0.saturating_sub(running_seconds) <= due_time(backup, now).0;
-    let snapshot = source_snapshot(state.catalog(), volume, backup)?;
+    let snapshot = source_snapshot(&state.catalog, volume, backup)?;
     if is_awaited || backup.running_on.is_none() && backup.snapshot_id == Some(snapshot.id) {
         return None;
     }
-    let copies = &state.catalog().volumes.get(volume)?.copies;
+    let copies = &state.catalog.volumes.get(volume)?.copies;
     let nodes = snapshot.parts.keys().filter(|node| is_online(state, node) && copies.contains_key(*node));
     nodes.map(String::as_str).min_by_key(|node| *node != usual)
 }
@@ -180,7 +180,7 @@ pub fn claim_job(edit: &mut Edit<'_>, volume: &str, node: &str) {
     if let Some(schedule) = edit.catalog.volumes.get_mut(volume).and_then(|it| it.schedule_mut(&id)) {
         schedule.last_start = Some(now);
         schedule.running_on = state.start_of(node).map(|incarnation| (node.to_owned(), incarnation));
-        schedule.snapshot_id = source_snapshot(state.catalog(), volume, schedule).map(|snapshot| snapshot.id);
+        schedule.snapshot_id = source_snapshot(&state.catalog, volume, schedule).map(|snapshot| snapshot.id);
     }
 }
 

@@ -52,7 +52,7 @@ struct Placement<'a> {
 }
 
 fn placements<'a>(state: &'a ClusterState, volume_name: &'a str) -> impl Iterator<Item = Placement<'a>> {
-    state.catalog().volumes.get(volume_name).into_iter().flat_map(move |volume| {
+    state.catalog.volumes.get(volume_name).into_iter().flat_map(move |volume| {
         let finished = volume.snapshots.iter().filter(|(_, snapshot)| is_finished(snapshot));
         finished.map(move |(name, snapshot)| Placement { state, volume_name, volume, name, snapshot })
     })
@@ -111,7 +111,7 @@ impl<'a> Placement<'a> {
     /// A node whose part is no longer needed, provided that the listed parts of the copies exist.
     fn releasable(&self) -> Option<&'a String> {
         let node = self.holders().find(|node| !self.volume.copies.contains_key(*node))?;
-        (self.receivers().is_empty() && self.state.catalog().reader_of(self.snapshot).is_none()).then_some(node)
+        (self.receivers().is_empty() && self.state.catalog.reader_of(self.snapshot).is_none()).then_some(node)
     }
 
     fn due_change(&self, node: &str, presence: &PartPresence) -> Option<PartChange> {
@@ -146,7 +146,7 @@ impl<'a> Placement<'a> {
 impl Snapshot {
     /// Whether only one node has this snapshot `name` of a volume, although another copy is to get it.
     pub(crate) fn awaits_second_part(&self, state: &ClusterState, volume_name: &str, name: &str) -> bool {
-        let Some(volume) = state.catalog().volumes.get(volume_name).filter(|_| is_finished(self)) else { return false };
+        let Some(volume) = state.catalog.volumes.get(volume_name).filter(|_| is_finished(self)) else { return false };
         let placement = Placement { state, volume_name, volume, name, snapshot: self };
         placement.has_only_one_part() && placement.receivers().iter().any(|node| !self.parts.contains_key(*node))
     }
@@ -171,7 +171,7 @@ pub fn change_parts(edit: &mut Edit<'_>, volume: &str, node: &str, presence: &Pa
 }
 
 fn apply(edit: &mut Edit<'_>, volume: &str, name: &str, change: PartChange) -> Option<()> {
-    let record = edit.state.catalog().volumes.get(volume)?;
+    let record = edit.state.catalog.volumes.get(volume)?;
     let mut snapshot = record.snapshots.get(name)?.clone();
     match change {
         PartChange::MarkMissing(node) => {
@@ -210,7 +210,7 @@ fn take_part(snapshot: &mut Snapshot, node: &str) -> Option<Disk> {
 /// Makes a complete incoming disk the part of its node, in place of any earlier one. It has no effect if the transfer was
 /// cancelled, or while a clone or a rollback may be reading the earlier part.
 pub fn record_transfer(edit: &mut Edit<'_>, volume: &str, node: &str, disk: DiskId, path: &str) {
-    let before = edit.state.catalog();
+    let before = &edit.state.catalog;
     let mut snapshots = edit.catalog.volumes.get_mut(volume).into_iter().flat_map(|it| &mut it.snapshots);
     let found = snapshots.find(|(_, it)| it.incoming.get(node).is_some_and(|incoming| incoming.id == disk));
     let Some((name, snapshot)) = found else { return };
@@ -260,14 +260,14 @@ pub fn takes_room_of_schedule(
 ) -> bool {
     let found = placements(state, &disk.volume).find(|it| it.snapshot.incoming.get(node) == Some(disk));
     found.is_some_and(|it| {
-        it.is_added_to_schedule(node) && !keeps_room(state.catalog(), it.volume, it.snapshot, node, usage, is_written)
+        it.is_added_to_schedule(node) && !keeps_room(&state.catalog, it.volume, it.snapshot, node, usage, is_written)
     })
 }
 
 /// The snapshots that no other member than `node` has, as `VOLUME@SNAPSHOT`.
 #[must_use]
 pub fn snapshots_only_on(state: &ClusterState, node: &str) -> Vec<String> {
-    let all = state.catalog().volumes.keys().flat_map(|volume| placements(state, volume));
+    let all = state.catalog.volumes.keys().flat_map(|volume| placements(state, volume));
     let own = all.filter(|it| {
         let others = Holding::of_snapshot(state, it.volume_name, it.volume, it.snapshot).without(|other| other == node);
         it.snapshot.parts.contains_key(node)

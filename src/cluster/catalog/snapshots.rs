@@ -237,7 +237,7 @@ fn stalled(state: &ClusterState) -> Vec<Stalled<'_>> {
             .then(|| format!("{node} went offline or restarted before the snapshot was finished"))
     };
     let mut found = Vec::new();
-    for (volume, record) in &state.catalog().volumes {
+    for (volume, record) in &state.catalog.volumes {
         for (name, snapshot) in record.snapshots.iter().filter(|(_, snapshot)| !is_finished(snapshot)) {
             // A node whose pool hangs cannot end its part. Before a resync, its report may still be of the time without a disk.
             let disk_loss = |node: &str| {

@@ -130,7 +130,7 @@ pub enum StepResult {
 /// The steps that are due on a node for one volume, most urgent first.
 #[must_use]
 pub fn due_steps(state: &ClusterState, node: &str, volume: &str) -> Vec<Step> {
-    steps_in(state, state.catalog(), node, volume)
+    steps_in(state, &state.catalog, node, volume)
 }
 
 fn steps_in(state: &ClusterState, catalog: &Catalog, node: &str, name: &str) -> Vec<Step> {
@@ -193,7 +193,7 @@ fn idle_step(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> O
 /// The volumes for which a node is a host, or has a part in an operation or a disk to delete.
 #[must_use]
 pub fn volumes_of(state: &ClusterState, node: &str) -> BTreeSet<String> {
-    let catalog = state.catalog();
+    let catalog = &state.catalog;
     let is_involved = |volume: &Volume| {
         volume.host(node).is_some() || volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(node))
     };

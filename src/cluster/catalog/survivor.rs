@@ -69,7 +69,7 @@ impl Survivor {
         let in_files = granted.map(|(name, record)| {
             (name.to_owned(), SurvivingCopy::InFiles { is_in_sync: record.counted.contains_key(&self.node) })
         });
-        let created = state.catalog().volumes.iter().filter(|(_, volume)| !volume.copies.is_empty());
+        let created = state.catalog.volumes.iter().filter(|(_, volume)| !volume.copies.is_empty());
         in_files.chain(created.map(|(name, volume)| (name.clone(), self.judge(state, name, volume)))).collect()
     }
 
@@ -120,8 +120,8 @@ impl Survivor {
 
     fn restart_resources(&self, edit: &mut Edit<'_>) {
         let (state, reason) = (edit.state, "the cluster was rebuilt");
-        state.catalog().volumes.keys().for_each(|name| undo(edit, name, &self.node, reason));
-        for request in &state.catalog().requests {
+        state.catalog.volumes.keys().for_each(|name| undo(edit, name, &self.node, reason));
+        for request in &state.catalog.requests {
             end_request(edit, request.id, Err(Error::of(ErrorKind::Failed, reason)));
         }
         edit.catalog.tombstones.retain(|_, tombstone| tombstone.node == self.node);

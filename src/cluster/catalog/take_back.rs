@@ -39,8 +39,8 @@ pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&
 /// The disks of a volume that online nodes still have after losing their copies, if no good copy is online.
 #[must_use]
 pub fn disks_of_former_hosts<'a>(state: &'a ClusterState, name: &str) -> Vec<(&'a str, &'a Disk)> {
-    let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
-    let former = state.catalog().tombstones.values().filter(|it| it.copy_of == Some(volume.id));
+    let Some(volume) = state.catalog.volumes.get(name) else { return Vec::new() };
+    let former = state.catalog.tombstones.values().filter(|it| it.copy_of == Some(volume.id));
     former
         .filter(|it| !volume.copies.contains_key(&it.node) && is_online(state, &it.node) && !has_good_copy(state, name))
         .map(|it| (it.node.as_str(), &it.disk))
@@ -63,7 +63,7 @@ pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {
 /// # Errors
 /// There is no such disk, or a good copy is online.
 pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(), Error> {
-    if replaced_disks(state.catalog(), name, node).is_empty() {
+    if replaced_disks(&state.catalog, name, node).is_empty() {
         return Err(no_disk(name, node));
     }
     if has_good_copy(state, name) {

@@ -102,7 +102,7 @@ pub enum Successor<'a> {
 /// The successor of a disk that has a tombstone. `None` if the disk needs none, or its successor was deleted too.
 #[must_use]
 pub fn successor_of<'a>(state: &'a ClusterState, disk: &Disk) -> Option<Successor<'a>> {
-    let catalog = state.catalog();
+    let catalog = &state.catalog;
     let tombstone = catalog.tombstones.get(&disk.id).filter(|it| it.has_successor())?;
     // An imported disk can have the name of another volume.
     catalog.volumes.iter().find_map(|(name, volume)| {
@@ -146,5 +146,5 @@ pub fn is_removal_deferred(state: &ClusterState, disk: &Disk) -> bool {
     let (in_sync, behind): (Vec<_>, Vec<_>) = synchronous.partition(|node| is_in_sync(state, name, node));
     holder(state, name).is_none()
         || in_sync.len() < 2 && !behind.is_empty()
-        || behind.contains(&&state.catalog().tombstones[&disk.id].node)
+        || behind.contains(&&state.catalog.tombstones[&disk.id].node)
 }

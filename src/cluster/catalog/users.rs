@@ -54,7 +54,7 @@ pub fn contents_id(volume: &Volume) -> u64 {
 /// An id that changes with each `cluster rebuild` and forced grant, which can give up acknowledged writes. It starts as 0.
 #[must_use]
 pub fn history_id(state: &ClusterState, resource: &str) -> u64 {
-    let changed = state.catalog().volumes.get(resource).and_then(|volume| Some(volume.contents_id? ^ volume.id));
+    let changed = state.catalog.volumes.get(resource).and_then(|volume| Some(volume.contents_id? ^ volume.id));
     (changed.unwrap_or(0) & REBUILD_BITS) ^ super::copy_set::last_forced_epoch(state, resource)
 }
 
@@ -68,7 +68,7 @@ pub(super) fn replace_contents(edit: &mut Edit<'_>, volume: &mut Volume) {
 /// The cluster resources that need a volume and may be running, each after its node. The volume's virtual IP is left out.
 #[must_use]
 pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)> {
-    let volume = state.catalog().volumes.get(name).cloned().unwrap_or_default();
+    let volume = state.catalog.volumes.get(name).cloned().unwrap_or_default();
     let configuration = effective::written(state);
     let mut services = resources::own_services(&configuration, name, &volume);
     services.retain(|service| *service == mount_service(name));
@@ -193,7 +193,7 @@ impl VolumeMounts {
     /// so that a move opens no gap.
     #[must_use]
     pub fn protected_volumes(&self, state: &ClusterState, resource: &str) -> Vec<u16> {
-        let volume = state.catalog().volumes.get(resource);
+        let volume = state.catalog.volumes.get(resource);
         if volume.is_some_and(|volume| volume.allows_network_writes) {
             return Vec::new();
         }

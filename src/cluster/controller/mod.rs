@@ -330,7 +330,7 @@ impl Controller {
     /// Picks up a new configuration revision. It compares the state, because a member that was long absent does not
     /// receive the individual entries.
     fn apply_configuration(&mut self) {
-        let placement_version = self.state.catalog().placement_version;
+        let placement_version = self.state.catalog.placement_version;
         if std::mem::replace(&mut self.placement_version, placement_version) != placement_version {
             self.on_change("the volumes");
         }

@@ -39,8 +39,8 @@ impl Controller {
         let state = &self.state;
         let attributes = state.status.nodes.get(&self.node).into_iter().flat_map(|status| &status.attributes);
         let down = attributes.filter_map(|(name, value)| {
-            let resource = storage::resource_of(name)
-                .filter(|it| !state.catalog().volumes.contains_key(*it) && !self.is_up(it))?;
+            let resource =
+                storage::resource_of(name).filter(|it| !state.catalog.volumes.contains_key(*it) && !self.is_up(it))?;
             (!StorageReport::parse(value)?.condition.is_up).then(|| resource.to_owned())
         });
         let mut names: Vec<String> = down.collect();

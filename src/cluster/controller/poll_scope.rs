@@ -111,7 +111,7 @@ impl PollScope {
             resources.keys().for_each(|resource| self.touch(resource));
         }
         let have_timers_moved =
-            std::mem::replace(&mut self.volume_count, state.catalog().volumes.len()) != self.volume_count;
+            std::mem::replace(&mut self.volume_count, state.catalog.volumes.len()) != self.volume_count;
         let expired = self.timers.iter().take_while(|(at, _)| *at <= now || have_timers_moved);
         self.due.extend(expired.map(|(_, resource)| (resource.clone(), QUIET_VISITS)));
         let is_audit = restart_if_due(&mut self.audit_at, now, AUDIT_INTERVAL) || resources.len() <= FEW_RESOURCES;

@@ -62,7 +62,7 @@ impl<'a> IndependentVolumes<'a> {
 /// Whether no replaced node may have served the volume `name`, and the other copies reach its minimum.
 fn is_independent(state: &ClusterState, service: &str, name: &str, replaced: &[String]) -> bool {
     let Some((record, copies)) = state.grants.record(name).zip(state.grants.copies(name)) else {
-        return state.catalog().volumes.get(name).is_some_and(|it| replaced.iter().all(|node| it.host(node).is_none()));
+        return state.catalog.volumes.get(name).is_some_and(|it| replaced.iter().all(|node| it.host(node).is_none()));
     };
     let mut hosts = replaced.iter().filter(|node| copies.set.hosts.contains_key(*node)).peekable();
     let is_secondary = |node: &String| match &record.holder {

@@ -593,7 +593,7 @@ impl Controller {
 
     /// Asks for probes if a volume runs here although this node has ceased to be its host, as can happen while it is cut off.
     pub(super) fn report_stray_volumes(&mut self) {
-        let volumes = &self.state.catalog().volumes;
+        let volumes = &self.state.catalog.volumes;
         let is_stray = |name: &String| volumes.get(name).is_some_and(|volume| volume.host(&self.node).is_none());
         let has_stray = bans::probes_only_hosts(&self.state)
             && self.resource_states.iter().any(|(name, it)| it.is_running() && is_stray(name));

@@ -57,7 +57,7 @@ pub(crate) struct RetryTimers {
 impl RetryTimers {
     /// Starts the timers of new failures, and returns the failures whose delay is over.
     pub(crate) fn due(&mut self, now: Instant, state: &ClusterState) -> Vec<FailedService> {
-        let versions = (state.revision(), state.catalog().placement_version);
+        let versions = (state.revision(), state.catalog.placement_version);
         if std::mem::replace(&mut self.versions, versions) != versions {
             // A rollback or another change may have removed the cause.
             self.delays.clear();

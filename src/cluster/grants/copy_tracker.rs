@@ -220,7 +220,7 @@ impl CopyTracker {
         let number = primary.report.written_number.filter(|number| *number == primary.copies.number && is_supported)?;
         period.first_write.take_if(|(known, _)| *known != number);
         let (_, since) = *period.first_write.get_or_insert((number, now));
-        let leases = GENERATION_LEASES.max((state.catalog().volumes.len() / VOLUMES_PER_LEASE) as u32);
+        let leases = GENERATION_LEASES.max((state.catalog.volumes.len() / VOLUMES_PER_LEASE) as u32);
         self.is_due(now, since + timing.lease() * leases)
             .then(|| primary.copy_entry(CopyEntry::Advance { claim: primary.claim }))
     }

@@ -39,7 +39,7 @@ impl Duty {
     /// Whether the record of the volume `name` gives a node this duty.
     #[must_use]
     pub fn applies(self, state: &ClusterState, node: &str, name: &str) -> bool {
-        let Some(volume) = state.catalog().volumes.get(name) else { return false };
+        let Some(volume) = state.catalog.volumes.get(name) else { return false };
         let (has_copy, is_holder) = (volume.copies.contains_key(node), holder(state, name) == Some(node));
         let mut snapshots = volume.snapshots.values();
         match self {

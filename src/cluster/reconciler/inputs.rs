@@ -23,9 +23,9 @@ pub(super) struct VolumeInputs {
 
 impl VolumeInputs {
     pub(super) fn read(state: &ClusterState, mounts: &VolumeMounts, node: &str, name: &str) -> Self {
-        let record = state.catalog().volumes.get(name).cloned().map(Box::new);
+        let record = state.catalog.volumes.get(name).cloned().map(Box::new);
         let tombstones: Vec<_> =
-            state.catalog().tombstones.values().filter(|it| it.disk.volume == name).cloned().collect();
+            state.catalog.tombstones.values().filter(|it| it.disk.volume == name).cloned().collect();
         let (steps, mounted) = (due_steps(state, node, name), mounts.protected_volumes(state, name));
         let mut duties: BTreeSet<_> = Duty::ALL.into_iter().filter(|duty| duty.applies(state, node, name)).collect();
         duties.extend((!steps.is_empty()).then_some(Duty::Steps));

@@ -19,12 +19,12 @@ pub(crate) const STRAY_ATTRIBUTE: &str = "#stray-volumes";
 /// Whether a volume is probed only on its hosts, and on nodes with [`STRAY_ATTRIBUTE`]. Otherwise the log and the status grow
 /// with members times volumes. A limit on the voters marks a large cluster, all of whose members set that attribute.
 pub(crate) fn probes_only_hosts(state: &ClusterState) -> bool {
-    state.catalog().voters_max.is_some()
+    state.catalog.voters_max.is_some()
 }
 
 /// Adds the bans to a compiled configuration. `shimai why` prints their ids.
 pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) {
-    let volumes = &state.catalog().volumes;
+    let volumes = &state.catalog.volumes;
     if volumes.is_empty() {
         return;
     }

@@ -22,7 +22,7 @@ const OWN_SUFFIXES: [&str; 2] = ["-mount", "-ip"];
 
 /// Names the volumes in the scheduler's input. Every node gets the list, because a forecast may clear some.
 pub(super) fn mark(state: &ClusterState, status: &mut Status) {
-    let volumes = &state.catalog().volumes;
+    let volumes = &state.catalog.volumes;
     if volumes.len() > 1 {
         let names = volumes.keys().map(String::as_str).collect::<Vec<_>>().join(" ");
         status.nodes.values_mut().for_each(|node| _ = node.attributes.insert(VOLUMES_ATTRIBUTE.into(), names.clone()));

@@ -79,7 +79,7 @@ pub fn undefined_resources(attributes: &BTreeMap<String, String>) -> impl Iterat
 /// Bans each volume from the nodes that do not define it. The volumes of the catalog need no files.
 pub(crate) fn ban_undefined(configuration: &mut Configuration, state: &ClusterState) {
     for (name, node) in &state.status.nodes {
-        for resource in undefined_resources(&node.attributes).filter(|it| !state.catalog().volumes.contains_key(*it)) {
+        for resource in undefined_resources(&node.attributes).filter(|it| !state.catalog.volumes.contains_key(*it)) {
             for (service, _) in effective::volumes(configuration).into_iter().filter(|(_, it)| it == resource) {
                 let Some(root) = tree::root(&configuration.services, &service) else { continue };
                 let ban = Location::new(format!("{resource}-is-not-defined-on-{name}"), &root.id, name, Score::NEVER);
@@ -107,7 +107,7 @@ pub fn awaits_first_primary(state: &ClusterState, resource: &str) -> bool {
     let is_automatic =
         |it: &Configuration| effective::volumes_with_automatic_primary(it).values().any(|it| it == resource);
     state.grants.record(resource).is_none_or(|record| record.counted.is_empty())
-        && !state.catalog().volumes.contains_key(resource)
+        && !state.catalog.volumes.contains_key(resource)
         && state.configuration().is_some_and(is_automatic)
 }
 

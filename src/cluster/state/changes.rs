@@ -41,15 +41,13 @@ pub enum ChangedKey {
 }
 
 impl ChangedKey {
-    /// The key of an entry that changes the members or the status. Grants, transactions and revisions record their own keys.
+    /// The key of an entry that changes the members, the status or a grant record. Transactions and revisions record their own keys.
     pub(super) fn of(entry: &Entry) -> Option<Self> {
         Some(match entry {
-            Entry::Grant { .. }
-            | Entry::Copies { .. }
-            | Entry::Transaction { .. }
-            | Entry::Configure { .. }
-            | Entry::Fencing(_)
-            | Entry::TimeoutsSettled { .. } => return None,
+            Entry::Transaction { .. } | Entry::Configure { .. } | Entry::Fencing(_) | Entry::TimeoutsSettled { .. } => {
+                return None;
+            }
+            Entry::Grant { resource, .. } | Entry::Copies { resource, .. } => Self::Grant(resource.clone()),
             Entry::Found { .. } | Entry::Arm { .. } | Entry::Rewrite { .. } => Self::Everything,
             Entry::Admit { node, .. }
             | Entry::Leave { node }
@@ -74,7 +72,7 @@ impl ChangedKey {
 
 /// The latest changed keys of a state. They are no part of its value, so all journals are equal.
 #[derive(Clone, Default)]
-pub(crate) struct ChangeJournal {
+pub struct ChangeJournal {
     /// Shared by all states that descend from one empty or deserialized state. Only their positions can be compared.
     origin: Arc<()>,
     /// The number of keys that were ever recorded.
@@ -122,7 +120,7 @@ pub struct ChangeCursor(Option<(Arc<()>, usize)>);
 impl ChangeCursor {
     /// Returns the keys that have changed between the state of the previous call and `state`.
     pub fn advance<'a>(&mut self, state: &'a ClusterState) -> BTreeSet<&'a ChangedKey> {
-        let journal = &state.grants.changes;
+        let journal = &state.changes;
         let previous = self.0.replace((Arc::clone(&journal.origin), journal.position));
         previous
             .filter(|(origin, _)| Arc::ptr_eq(origin, &journal.origin))

@@ -31,10 +31,12 @@ use super::configuration::Configuration;
 use super::status::{NodeStatus, Status, Timestamp};
 use catalog::Catalog;
 use catalog::transaction::{NewRevision, Transaction};
-use changes::ChangedKey;
+use changes::{ChangeJournal, ChangedKey};
+use grants::{CopyEntry, GrantEntry, GrantLedger, GrantRefusal};
 use history::Report;
 use shimai_model::lookup::Object;
 pub use shimai_model::member::{Charter, Incarnation};
+use shimai_model::mutants::Mutant;
 use timeline::{FencingProgress, Timeline};
 
 /// The number of configuration revisions that are kept.
@@ -91,8 +93,8 @@ pub struct Revision {
     pub configuration: Configuration,
 }
 
-/// The complete replicated state of the cluster, which is the same on every member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The complete replicated state of the cluster, which is the same on every member. [`stored`] serializes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
     /// The cluster's name.
     pub name: String,
@@ -103,7 +105,6 @@ pub struct ClusterState {
     /// Members that are about to leave. They keep their vote until the removal is committed.
     pub leaving: BTreeSet<String>,
     /// The votes that an operator has set. [`crate::state::voting`] chooses those of the other members.
-    #[serde(default)]
     pub votes: BTreeMap<String, usize>,
     /// The highest member number ever assigned.
     pub last_number: u64,
@@ -113,13 +114,18 @@ pub struct ClusterState {
     /// The status of the nodes, with their operation history.
     pub status: Status,
     /// The grant record of each replicated resource.
-    pub grants: grants::GrantLedger,
+    pub grants: GrantLedger,
+    /// The pools and volumes. The copies of the state that readers get share it.
+    pub catalog: Arc<Catalog>,
+    /// The highest catalog level that a transaction has asked for; 0 if none has. See [`required_level`](Self::required_level).
+    pub level: u32,
     /// For two-node failover, the incarnations of both voters that agreed that either may continue alone. Cleared when
     /// a daemon restarts.
     pub armed: BTreeMap<String, Incarnation>,
     /// The recent cluster events, for display.
-    #[serde(default)]
     pub timeline: Timeline,
+    /// The keys that the latest entries have changed. They are neither stored nor compared.
+    pub changes: ChangeJournal,
 }
 
 /// An entry of the cluster log: one change to the cluster state.
@@ -196,7 +202,7 @@ pub enum Entry {
         /// The resource's name.
         resource: String,
         /// The change to the record.
-        entry: grants::GrantEntry,
+        entry: GrantEntry,
     },
     /// Changes the catalog, and with a revision the configuration too.
     #[serde(skip)]
@@ -216,7 +222,7 @@ pub enum Entry {
         /// The resource's name.
         resource: String,
         /// The change to the record.
-        entry: grants::CopyEntry,
+        entry: CopyEntry,
     },
     /// Records that a node holds no lease from before a change of the timeouts.
     #[serde(skip)]
@@ -297,7 +303,7 @@ pub enum Refusal {
     Known,
     /// The grant record refused the entry.
     #[error(transparent)]
-    Grant(#[from] grants::GrantRefusal),
+    Grant(#[from] GrantRefusal),
 }
 
 impl From<Refusal> for shimai_model::Error {
@@ -322,16 +328,15 @@ impl ClusterState {
         self.revisions.last().map_or(0, |revision| revision.number)
     }
 
-    /// The pools and volumes that the log defines.
-    #[must_use]
-    pub fn catalog(&self) -> &Catalog {
-        self.grants.catalog()
+    /// The catalog, which is copied first if another state shares it.
+    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
+        Arc::make_mut(&mut self.catalog)
     }
 
     /// The catalog level that a member's program needs to apply this cluster's log. It is 0 without a catalog.
     #[must_use]
     pub fn required_level(&self) -> u32 {
-        self.grants.level().max(u32::from(self.catalog().version > 0))
+        self.level.max(u32::from(self.catalog.version > 0))
     }
 
     /// The configured number of votes of a member; 1 by default.
@@ -365,7 +370,7 @@ impl ClusterState {
     /// If a precondition of the entry fails. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         self.apply_entry(by, entry)?;
-        ChangedKey::of(entry).into_iter().for_each(|key| self.grants.changes.record(key));
+        ChangedKey::of(entry).into_iter().for_each(|key| self.changes.record(key));
         Ok(())
     }
 
@@ -400,7 +405,7 @@ impl ClusterState {
                 self.timeline.on_report(&self.status, report);
                 let configuration = self.revisions.last().map(|revision| &revision.configuration);
                 history::apply(&mut self.status, configuration, report);
-                if let Some(configuration) = configuration.filter(|_| self.grants.level() >= catalog::MEMBERS_LEVEL) {
+                if let Some(configuration) = configuration.filter(|_| self.level >= catalog::MEMBERS_LEVEL) {
                     history::forget_deleted(&mut self.status, configuration, report);
                 }
                 planned_stop::end_cluster_stop_after_restart(self);
@@ -412,22 +417,29 @@ impl ClusterState {
             }
             Entry::Arm { starts: incarnations } => self.arm(incarnations),
             Entry::Rewrite { charter: epoch, dead } => self.rewrite_voters(*epoch, dead.as_deref()),
-            Entry::Grant { resource, entry } => {
-                let latest = |node: &str| self.members.get(node)?.incarnation;
-                self.grants.apply(by, resource, entry, latest)?;
-                if let grants::GrantEntry::Grant { grantee, .. } | grants::GrantEntry::Force { grantee, .. } = entry {
-                    catalog::end_at_foreign_grant(self, resource, &grantee.node);
-                    let is_forced = matches!(entry, grants::GrantEntry::Force { .. });
-                    catalog::end_at_lossy_grant(self, resource, &grantee.node, is_forced);
-                }
-                Ok(())
-            }
+            Entry::Grant { resource, entry } => self.apply_grant(by, resource, entry),
             Entry::Transaction { transaction, revision, .. } => {
                 self.apply_transaction(transaction, revision.as_deref())
             }
             Entry::Copies { resource, entry, .. } => Ok(self.grants.apply_copy_entry(resource, entry)?),
             Entry::TimeoutsSettled { node, number } => self.settle_timeouts(node, *number),
         }
+    }
+
+    fn apply_grant(&mut self, by: LeaderId, resource: &str, entry: &GrantEntry) -> Result<(), Refusal> {
+        // A node that was only cut off may still run the volume, on a disk that is too small or about to be deleted.
+        if let GrantEntry::Count { replica: grantee, .. } | GrantEntry::Force { grantee, .. } = entry
+            && self.catalog.volumes.get(resource).is_some_and(|volume| volume.is_unprepared(&grantee.node))
+            && !Mutant::CountUnpreparedCopy.active()
+        {
+            return Err(GrantRefusal::Unfit(grantee.node.clone()).into());
+        }
+        self.grants.apply(by, resource, entry, self.level, |node| self.members.get(node)?.incarnation)?;
+        if let GrantEntry::Grant { grantee, .. } | GrantEntry::Force { grantee, .. } = entry {
+            catalog::end_at_foreign_grant(self, resource, &grantee.node);
+            catalog::end_at_lossy_grant(self, resource, &grantee.node, matches!(entry, GrantEntry::Force { .. }));
+        }
+        Ok(())
     }
 
     fn create(&mut self, name: &str, epoch: Charter) -> Result<(), Refusal> {
@@ -558,7 +570,7 @@ impl ClusterState {
     }
 
     fn add_revision(&mut self, revision: Arc<Revision>) {
-        self.grants.changes.record(ChangedKey::Configuration);
+        self.changes.record(ChangedKey::Configuration);
         self.timeline.on_revision(&revision);
         self.revisions.push(revision);
         let surplus = self.revisions.len().saturating_sub(REVISIONS_MAX);

@@ -120,23 +120,23 @@ pub fn is_needed_until_resync(state: &ClusterState, resource: &str, node: &str, 
 /// Whether `cluster stop --all` is in force.
 #[must_use]
 pub fn is_cluster_stopped(state: &ClusterState) -> bool {
-    !state.catalog().stopped_daemons.is_empty()
+    !state.catalog.stopped_daemons.is_empty()
 }
 
 /// Ends `cluster stop --all` once every online node has restarted since, so that a cluster needs no command after a power-down.
 /// Half of the members must have restarted too, or one reboot and one pulled cable would end it.
 pub(super) fn end_cluster_stop_after_restart(state: &mut ClusterState) {
-    let stopped = &state.catalog().stopped_daemons;
+    let stopped = &state.catalog.stopped_daemons;
     let mut online = state.status.nodes.iter().filter(|(_, node)| node.is_member).peekable();
     if !stopped.is_empty()
         && online.peek().is_some()
         && 2 * stopped.iter().filter(|(name, daemon)| state.start_of(name) != Some(**daemon)).count() >= stopped.len()
         && online.all(|(name, node)| stopped.get(name) != node.daemon.as_ref())
     {
-        let catalog = state.grants.catalog_mut();
+        let catalog = state.catalog_mut();
         catalog.stopped_daemons.clear();
         catalog.version += 1;
         catalog.placement_version += 1;
-        state.grants.changes.record(ChangedKey::Everything);
+        state.changes.record(ChangedKey::Everything);
     }
 }

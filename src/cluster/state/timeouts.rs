@@ -67,7 +67,7 @@ impl ClusterState {
     /// The timeouts setting. `None` while the cluster has the timeouts with which it was created, which the log does not record.
     #[must_use]
     pub fn timeouts(&self) -> Option<&TimeoutSetting> {
-        self.catalog().timeouts.as_ref()
+        self.catalog.timeouts.as_ref()
     }
 
     pub(super) fn change_timeouts(&mut self, value: Timeouts) {
@@ -81,7 +81,7 @@ impl ClusterState {
             .map(|node| (node.clone(), before.longest_on(node)))
             .filter(|(_, longest)| *longest > value)
             .collect();
-        self.grants.catalog_mut().timeouts = Some(TimeoutSetting { value, number: before.number + 1, unsettled });
+        self.catalog_mut().timeouts = Some(TimeoutSetting { value, number: before.number + 1, unsettled });
     }
 
     /// Records that `node` holds no lease from before the change with this number. The report is void after another change.
@@ -89,7 +89,7 @@ impl ClusterState {
         if !self.timeouts().is_some_and(|setting| setting.number == number && setting.unsettled.contains_key(node)) {
             return Err(Refusal::Known);
         }
-        if let Some(setting) = &mut self.grants.catalog_mut().timeouts {
+        if let Some(setting) = &mut self.catalog_mut().timeouts {
             setting.unsettled.remove(node);
         }
         Ok(())

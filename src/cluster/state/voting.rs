@@ -46,7 +46,7 @@ impl VotingChange {
                 state.votes.insert(node.clone(), VOTES_MAX.min(*votes));
             }
             Self::Votes { node, .. } => _ = state.votes.remove(node),
-            Self::Limit(limit) => state.grants.catalog_mut().voters_max = *limit,
+            Self::Limit(limit) => state.catalog_mut().voters_max = *limit,
         }
     }
 }
@@ -76,7 +76,7 @@ pub fn choose(state: &ClusterState, current: &Votes, available: &BTreeSet<String
     let mut votes: Votes =
         ranked.iter().map(|name| ((*name).clone(), state.votes.get(*name).copied().unwrap_or(0))).collect();
     let mut automatic: Vec<&String> = ranked.iter().copied().filter(|name| !state.votes.contains_key(*name)).collect();
-    if let Some(limit) = state.catalog().voters_max {
+    if let Some(limit) = state.catalog.voters_max {
         // Four voters survive no more failures than three, and leave no learner to replace a lost one.
         let possible = voter_count(&votes) + automatic.iter().filter(|name| !is_temporary(name)).count();
         let limit = if possible < limit { VOTERS_MIN } else { limit };
@@ -151,7 +151,7 @@ fn hosts_by_site(state: &ClusterState) -> (BTreeSet<&String>, BTreeSet<&String>)
     let (mut serving, mut remote) = (BTreeSet::new(), BTreeSet::new());
     for (volume, record) in state.grants.records() {
         let Some(copies) = state.grants.copies(volume) else {
-            let created = state.catalog().volumes.get(volume).into_iter().flat_map(|it| it.copies.keys());
+            let created = state.catalog.volumes.get(volume).into_iter().flat_map(|it| it.copies.keys());
             serving.extend(created.chain(record.counted.keys()));
             continue;
         };

@@ -26,7 +26,7 @@ pub(crate) fn definition_path(node: &Node, name: &str) -> Option<PathBuf> {
     let path = path(node.state_dir(), name, "res");
     // Without the catalog, only a resource of the user's files is known to work without a definition.
     let may_be_volume = || match node.try_manager() {
-        Some(manager) => manager.consensus().latest().catalog().volumes.contains_key(name),
+        Some(manager) => manager.consensus().latest().catalog.volumes.contains_key(name),
         None => !node.config(None).is_ok_and(|config| config.lookup(name).is_some()),
     };
     // The name can come from a client.

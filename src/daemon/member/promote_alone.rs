@@ -30,7 +30,7 @@ use crate::storage::volumes;
 
 /// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
 fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
-    let (catalog, name) = (state.catalog(), &resource.name);
+    let (catalog, name) = (&state.catalog, &resource.name);
     let Some(path) = resource.volumes.first().and_then(|volume| volume.disk.as_ref()) else { return Ok(()) };
     let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
     let saved = snapshots.filter_map(|it| it.parts.get(node).map(|part| &part.disk).or_else(|| it.missing.get(node)));

@@ -85,7 +85,7 @@ fn copies_behind(state: &ClusterState, node: &str) -> Vec<String> {
         let counted = state.grants.record(name).and_then(|record| record.counted.get(node).copied());
         counted != state.start_of(node) && !catalog::is_asynchronous(state, name, node)
     };
-    let volumes = state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node));
+    let volumes = state.catalog.volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node));
     volumes.map(|(name, _)| name).filter(is_behind).cloned().collect()
 }
 

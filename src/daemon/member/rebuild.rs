@@ -158,7 +158,7 @@ async fn rewrite(node: &Node, addresses: Vec<SocketAddr>, bind: &BindAddresses) 
 /// Reads the metadata of this node's copies, all at once because a pool may hang.
 async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
     let mut reads = JoinSet::new();
-    for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| it.copies.contains_key(node.name())) {
+    for (name, volume) in state.catalog.volumes.iter().filter(|(_, it)| it.copies.contains_key(node.name())) {
         // The stored definition can be older than the log.
         let files = MemoryFiles::single("volume.res", definition::render(state, name, volume));
         let resource = Config::load("volume.res", &files).ok().and_then(|it| it.resolve(name, node.name()).ok());
@@ -180,9 +180,8 @@ async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
 
 fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
     let node = &survivor.node;
-    let has_former_disk = |name: &str| {
-        replaced_disks(state.catalog(), name, node).iter().any(|it| is_former_copy(state.catalog(), it.id))
-    };
+    let has_former_disk =
+        |name: &str| replaced_disks(&state.catalog, name, node).iter().any(|it| is_former_copy(&state.catalog, it.id));
     let line = |(name, copy): (String, SurvivingCopy)| match copy {
         SurvivingCopy::InSync => format!(
             "{name}: this copy was in sync when this node last had quorum; it lacks acknowledged writes if the other members went on after that"

@@ -61,7 +61,7 @@ pub(super) fn of_replica(node: &Node, status: &ResourceStatus) -> Vec<Finding> {
     let state = node.try_manager().map(|manager| manager.consensus().latest());
     let catalog = state
         .as_ref()
-        .filter(|state| state.catalog().volumes.contains_key(name))
+        .filter(|state| state.catalog.volumes.contains_key(name))
         .map(|state| CatalogVolume { in_place_of_force: newer_disk_command(state, name, node.name()) });
     let mut found = status.copies.as_ref().map(|it| shimai_watch::copies::warnings(name, it)).unwrap_or_default();
     if let Some(replacement) = catalog.as_ref().and_then(|volume| volume.in_place_of_force.as_ref()) {

@@ -42,7 +42,7 @@ pub(crate) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String
     let health = health::with_pools(manager, pools, None).await;
     add_unlisted_disks(manager, &mut view.pools).await;
     let mut sections = vec![manager.status_report(is_full, &health).await];
-    sections.extend(storage_text::status_sections(&view, manager.consensus().latest().catalog()));
+    sections.extend(storage_text::status_sections(&view, &manager.consensus().latest().catalog));
     sections.join("\n\n")
 }
 
@@ -60,7 +60,7 @@ fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<Finding> {
 
 /// The volumes, and the pools with their current usage. It is empty while the catalog is.
 async fn measured_view(manager: &Arc<Manager>) -> StorageView {
-    if !is_in_use(manager.consensus().latest().catalog()) {
+    if !is_in_use(&manager.consensus().latest().catalog) {
         return StorageView::default();
     }
     let mut view = from_log(manager);
@@ -71,8 +71,8 @@ async fn measured_view(manager: &Arc<Manager>) -> StorageView {
 /// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
 pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
-    let Some(state) = manager.current_state().filter(|state| state.catalog().uses_pools()) else { return Vec::new() };
-    let catalog = state.catalog();
+    let Some(state) = manager.current_state().filter(|state| state.catalog.uses_pools()) else { return Vec::new() };
+    let catalog = &state.catalog;
     let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
     let (mut found, mut asked) = (Vec::new(), BTreeMap::new());
     for (host, _) in state.members.iter().filter(|(host, _)| catalog::is_online(&state, host)) {
@@ -125,10 +125,10 @@ pub(crate) async fn local_view_with_space(node: &Node) -> StorageView {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else {
         return StorageView::default();
     };
-    let (mut view, measured) = tokio::join!(local_view(node), LocalSpace::measure(node, state.catalog()));
+    let (mut view, measured) = tokio::join!(local_view(node), LocalSpace::measure(node, &state.catalog));
     view.pools.iter_mut().for_each(|pool| pool.space = measured.of_pool(&pool.name));
     for volume in &mut view.volumes {
-        if let Some(record) = state.catalog().volumes.get(&volume.name) {
+        if let Some(record) = state.catalog.volumes.get(&volume.name) {
             measured.of_volume(node.name(), &volume.name, record).add_to(volume, node.name());
         }
     }

@@ -90,7 +90,7 @@ fn events(state: &ClusterState) -> Vec<EventView> {
 /// The seconds since the last good backup, by volume.
 pub(crate) fn backup_ages(node: &Node) -> BTreeMap<String, u64> {
     let (state, now) = (node.try_manager().map(|manager| manager.consensus().latest()), clock::time_of_day().as_secs());
-    let volumes = state.iter().flat_map(|state| &state.catalog().volumes);
+    let volumes = state.iter().flat_map(|state| &state.catalog.volumes);
     volumes.filter_map(|(name, it)| Some((name.clone(), now.saturating_sub(last_good_backup(it)?.0)))).collect()
 }
 

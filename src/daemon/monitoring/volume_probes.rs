@@ -75,9 +75,9 @@ pub(crate) async fn local_reply(node: &Arc<Node>, mut volumes: Vec<String>) -> P
 
 async fn local_spaces(node: &Node, volumes: Vec<String>) -> Vec<(String, VolumeSpace)> {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
-    let measured = LocalSpace::measure(node, state.catalog()).await;
+    let measured = LocalSpace::measure(node, &state.catalog).await;
     let of_volume = |name: String| {
-        let space = measured.of_volume(node.name(), &name, state.catalog().volumes.get(&name)?);
+        let space = measured.of_volume(node.name(), &name, state.catalog.volumes.get(&name)?);
         Some((name, space))
     };
     volumes.into_iter().filter_map(of_volume).collect()

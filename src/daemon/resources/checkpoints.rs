@@ -63,7 +63,7 @@ pub(crate) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, Re
     identity.is_multi_copy = Some(resource.is_multi_copy());
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
         identity.cluster = Some(state.name.clone());
-        let volume = state.catalog().volumes.get(name).filter(|volume| volume.host(node.name()).is_some());
+        let volume = state.catalog.volumes.get(name).filter(|volume| volume.host(node.name()).is_some());
         identity.volume_id = volume.map(|volume| volume.id);
         identity.description.history = Some(format!("{:x}", shimai_cluster::catalog::history_id(&state, name)));
     }

@@ -74,7 +74,7 @@ pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
     let members: Arc<BTreeSet<_>> = Arc::new(state.members.values().map(|it| it.fingerprint.clone()).collect());
     let bound = only.map_or(Bound::Unbounded, Bound::Included);
     for (name, registry) in all.by_name.lock().range::<str, _>((bound, bound)) {
-        let volume = state.catalog().volumes.get(name);
+        let volume = state.catalog.volumes.get(name);
         let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
             contents_id: volume.map(catalog::contents_id),
@@ -218,7 +218,7 @@ impl Report {
 
     /// The volume with the sessions and client records that it should have, if they differ from those in `state`.
     fn updated_volume(&self, node: &Node, state: &ClusterState) -> Option<Volume> {
-        let volume = state.catalog().volumes.get(&self.name)?;
+        let volume = state.catalog.volumes.get(&self.name)?;
         if self.contents_id.is_some_and(|id| id != catalog::contents_id(volume)) {
             return None;
         }

@@ -40,7 +40,7 @@ pub(crate) async fn refuse_manual_command(node: &Node, request: &Request, name: 
     check_not_reserved(verb, node.name(), name, has_grants, consent)?;
     let Some(manager) = node.try_manager().filter(|_| has_grants && !is_forced) else { return Ok(()) };
     // Without quorum the state may be old, and must not prevent a repair. Only the `invalidate` of a pair cannot be undone.
-    let is_pair = || manager.consensus().latest().catalog().volumes.get(name).is_some_and(|it| !it.is_multi_copy);
+    let is_pair = || manager.consensus().latest().catalog.volumes.get(name).is_some_and(|it| !it.is_multi_copy);
     if manager.current_state().is_some() || verb == ReplicaVerb::Invalidate && is_pair() {
         manager.review_local(&LocalChange::Verb { resource: name.into(), verb }, consent)?;
     }

@@ -94,7 +94,7 @@ fn of_volumes(
     if by_peer.is_empty() {
         return BTreeMap::new();
     }
-    let volumes = state.catalog().volumes.iter().filter_map(|(name, volume)| {
+    let volumes = state.catalog.volumes.iter().filter_map(|(name, volume)| {
         volume.host(own_name).filter(|copy| copy.address.is_none())?;
         let peers = volume.hosts().filter(|(_, copy)| copy.address.is_none()).filter_map(|(node, _)| by_peer.get(node));
         Some((name.clone(), NetworkPaths { own: own.iter().map(local).collect(), peers: peers.cloned().collect() }))

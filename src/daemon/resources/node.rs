@@ -295,7 +295,7 @@ impl Node {
     fn known_names(&self) -> Vec<String> {
         let mut names = self.names();
         if let Some(state) = self.try_manager().map(|manager| manager.consensus().latest()) {
-            names.extend(state.catalog().volumes.keys().cloned());
+            names.extend(state.catalog.volumes.keys().cloned());
             names.extend(effective::volumes(&effective::written(&state)).into_values());
         }
         names
@@ -305,7 +305,7 @@ impl Node {
     fn why_not_a_host(&self, name: &str) -> Option<String> {
         let state = self.try_manager()?.consensus().latest();
         let volume =
-            state.catalog().volumes.get(name).filter(|it| !it.copies.is_empty() && it.host(self.name()).is_none())?;
+            state.catalog.volumes.get(name).filter(|it| !it.copies.is_empty() && it.host(self.name()).is_none())?;
         let hosts = Vec::from_iter(volume.hosts().map(|(node, _)| node.as_str())).join(", ");
         Some(format!("this node is not a host of the volume {name}; run the command on one of these nodes: {hosts}"))
     }

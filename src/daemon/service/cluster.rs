@@ -145,10 +145,10 @@ pub(super) async fn local_hazards(node: &Node, command: &ClusterCommand) -> Vec<
         return Vec::new();
     }
     let mut hazards = member::store_hazards(node);
-    if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().uses_pools()) {
+    if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog.uses_pools()) {
         hazards.extend(crate::storage::pools::hazards(&manager, |_, _| true).await);
         let state = manager.consensus().latest();
-        let unchecked = state.catalog().volumes.iter().filter(|(_, it)| !it.has_checksums() && !it.has_only_snapshots);
+        let unchecked = state.catalog.volumes.iter().filter(|(_, it)| !it.has_checksums() && !it.has_only_snapshots);
         hazards.extend(unchecked.map(|(name, _)| commands::Hazard {
             id: "NO-CHECKSUMS",
             sentence: format!("the volume {name} has no checksums, so a damaged block is served without an error"),

@@ -65,8 +65,8 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
 fn check_no_missed_rollback(node: &Node, name: &str) -> Result<(), RequestError> {
     let (own, Some(manager)) = (node.name(), node.try_manager()) else { return Ok(()) };
     let state = manager.consensus().latest();
-    let disks = catalog::replaced_disks(state.catalog(), name, own);
-    let has_missed = disks.iter().any(|disk| !catalog::is_former_copy(state.catalog(), disk.id));
+    let disks = catalog::replaced_disks(&state.catalog, name, own);
+    let has_missed = disks.iter().any(|disk| !catalog::is_former_copy(&state.catalog, disk.id));
     if !has_missed || catalog::has_good_copy(&state, name) {
         return Ok(());
     }
@@ -95,7 +95,7 @@ async fn check_is_not_empty(node: &Node, name: &str) -> Result<(), RequestError>
 pub(crate) fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestError> {
     let (own, Some(manager)) = (node.name(), node.try_manager()) else { return Ok(()) };
     let state = manager.consensus().latest();
-    let is_unprepared = state.catalog().volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
+    let is_unprepared = state.catalog.volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
     let Some(problem) = volumes::problem(node, name).filter(|_| is_unprepared) else { return Ok(()) };
     let message = format!("{name} cannot start on {own} until that node has prepared its disk: {problem}");
     Err(Error::new(message).next(format!("why {name}")).into())
@@ -126,7 +126,7 @@ async fn check_force_has_effect(node: &Node, running: &RunningResource) -> Resul
         return Ok(());
     };
     let minimum = status.minimum;
-    let error = if state.catalog().volumes.contains_key(name) {
+    let error = if state.catalog.volumes.contains_key(name) {
         Error::new(format!(
             "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or lower the minimum"
         ))
@@ -152,7 +152,7 @@ async fn record_rules(
     let Some(manager) = node.try_manager() else { return Ok(()) };
     let state = manager.consensus().latest();
     let is_recorded = state.grants.copies(name).is_some() == multi_copy.is_some();
-    if is_recorded || state.catalog().volumes.contains_key(name) {
+    if is_recorded || state.catalog.volumes.contains_key(name) {
         return Ok(());
     }
     // The old record is lost with this change, so the force that follows must be able to succeed.

@@ -68,11 +68,8 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
             Reply::Nodes(view.list(named(Object::Node, &members, &selection.name, |it| &it.name)?))
         }
         Request::Operations(selection) => {
-            let records = state
-                .catalog()
-                .requests
-                .iter()
-                .filter(|it| selection.volume.is_none() || it.volume == selection.volume);
+            let records =
+                state.catalog.requests.iter().filter(|it| selection.volume.is_none() || it.volume == selection.volume);
             let mut all: Vec<_> = records.map(|record| operation_view(&state, record)).collect();
             all.sort_by_key(|operation| operation.started);
             Reply::Operations(view.list(all))
@@ -126,9 +123,9 @@ fn wait_limit(watch: &Watch) -> Duration {
 
 async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, Error> {
     let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
-    let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog().request(id).is_some()).await.is_ok() })
-        .await;
-    if states.current().catalog().request(id).is_none() {
+    let _ =
+        timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog.request(id).is_some()).await.is_ok() }).await;
+    if states.current().catalog.request(id).is_none() {
         // Without quorum, this member cannot know that there is no such operation.
         membership::manager(node).await?.writable_state().await?;
     }
@@ -138,7 +135,7 @@ async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) ->
 
 pub(super) fn request_record(state: &ClusterState, id: u64) -> Result<&RequestRecord, Error> {
     let message = || format!("there is no operation {}; only the recent ones are kept", Id(id));
-    state.catalog().request(id).ok_or_else(|| Error::of(ErrorKind::NotFound, message()).next("operation list"))
+    state.catalog.request(id).ok_or_else(|| Error::of(ErrorKind::NotFound, message()).next("operation list"))
 }
 
 async fn health_view(node: &Arc<Node>) -> HealthView {
@@ -154,7 +151,7 @@ async fn health_view(node: &Arc<Node>) -> HealthView {
 }
 
 fn dump(state: &ClusterState, name: &str) -> Result<String, Error> {
-    let volume = state.catalog().volume(name)?;
+    let volume = state.catalog.volume(name)?;
     if volume.copies.is_empty() {
         return Err(
             Error::of(ErrorKind::Busy, format!("{name} is still being created")).next(format!("volume show {name}"))

@@ -97,7 +97,7 @@ fn is_known_to_cluster(node: &Node, name: &str) -> bool {
     let Some(manager) = node.try_manager() else { return false };
     let is_in_catalog = |catalog: &Catalog| catalog.volumes.contains_key(name) || catalog.pool_kind(name).is_some();
     manager.consensus().members().contains_key(name)
-        || manager.current_state().is_some_and(|it| is_in_catalog(it.catalog()))
+        || manager.current_state().is_some_and(|it| is_in_catalog(&it.catalog))
 }
 
 /// Explains a resource whose thread died from an internal error.

@@ -95,7 +95,7 @@ pub(crate) async fn inspect(
     pool: Option<&str>,
 ) -> Result<Adoption, Error> {
     catalog::check_name("volume", name)?;
-    if state.catalog().volumes.contains_key(name) {
+    if state.catalog.volumes.contains_key(name) {
         return Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already"))
             .next(format!("volume show {name}")));
     }

@@ -61,7 +61,7 @@ pub(super) async fn keep_device(VolumeTask { node, manager, name }: VolumeTask) 
 
 fn attachments(state: &ClusterState) -> impl Iterator<Item = (&String, &Attachment)> {
     state
-        .catalog()
+        .catalog
         .volumes
         .iter()
         .filter_map(|(name, volume)| Some((name, volume.attachment.as_ref().filter(|it| it.forwarding.is_none())?)))

@@ -95,7 +95,7 @@ fn expected_mount_points(node: &Node, current: &str) -> Result<Vec<String>, file
     // Release 0.3.0 wrote no final slash, and also recorded the mounts of the daemon's sandbox.
     known.retain(|it| it.ends_with('/') || !sandbox.contains(&it.into()));
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
-        known.extend(state.catalog().volumes.values().filter_map(|it| Some(it.mount.as_ref()?.directory.clone())));
+        known.extend(state.catalog.volumes.values().filter_map(|it| Some(it.mount.as_ref()?.directory.clone())));
     }
     Ok(known)
 }

@@ -130,7 +130,7 @@ impl Needs {
         let own = state.members.get(node).map_or(&[][..], |member| &member.addresses);
         let mut needs = Self::default();
         let runs_services = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Node);
-        for volume in state.catalog().volumes.values() {
+        for volume in state.catalog.volumes.values() {
             let is_host = volume.host(node).is_some();
             for export in volume.exports.values().filter(|it| is_host || runs_services && it.address.is_some()) {
                 let chosen = export.address.as_ref().and_then(|address| address.parse::<IpAddr>().ok());
@@ -202,7 +202,7 @@ fn sources(node: Weak<Node>) -> Sources {
 fn exported_to(node: &Weak<Node>, certificate: Option<&CertificateDer<'static>>) -> Option<Vec<ExportSource>> {
     let (node, fingerprint) = (node.upgrade()?, fingerprint(certificate?));
     let state = node.try_manager()?.consensus().latest();
-    let volumes = state.catalog().volumes.iter().filter(|(_, volume)| {
+    let volumes = state.catalog.volumes.iter().filter(|(_, volume)| {
         volume.host(node.name()).is_some() && volume.exports.values().any(|export| export.fingerprint == fingerprint)
     });
     let source = |name: &str| node.restarts.export_source(name).or_else(|| Some(node.find(name)?.export_source()));
@@ -263,7 +263,7 @@ pub(crate) struct ExportState {
 pub(crate) async fn local_state(node: &Arc<Node>, name: &str, version: u64) -> ExportState {
     let deadline = Instant::now() + APPLY_TIMEOUT;
     while Instant::now() < deadline {
-        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version >= version) {
+        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog.version >= version) {
             clients::apply_rules(node, &manager, Some(name));
             let registry = clients::registry(node, name).unwrap_or_default();
             if registry.revoked_connections().is_empty() {

@@ -120,7 +120,7 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
 /// A node that can read a snapshot, unless this one can.
 fn other_node_with_snapshot(node: &Node, name: &str, snapshot: &str) -> Result<Option<String>, Error> {
     let Some(state) = node.try_manager().and_then(|it| it.current_state()) else { return Ok(None) };
-    let Some(volume) = state.catalog().volumes.get(name) else { return Ok(None) };
+    let Some(volume) = state.catalog.volumes.get(name) else { return Ok(None) };
     let record = Object::Snapshot(name).find(&volume.snapshots, snapshot)?;
     match snapshot_server(&state, name, snapshot, node.name()) {
         Some(server) => Ok(Some(server).filter(|it| it != node.name())),
@@ -135,7 +135,7 @@ fn other_node_with_snapshot(node: &Node, name: &str, snapshot: &str) -> Result<O
 /// Explains why a backup is not forwarded, if this node cannot take it either.
 fn check_runs_here(node: &Node, name: &str) -> Result<(), Error> {
     let Some(state) = node.try_manager().map(|it| it.consensus().latest()) else { return Ok(()) };
-    let Some(volume) = state.catalog().volumes.get(name).filter(|it| it.host(node.name()).is_none()) else {
+    let Some(volume) = state.catalog.volumes.get(name).filter(|it| it.host(node.name()).is_none()) else {
         return Ok(());
     };
     let nodes = Vec::from_iter(volume.copies.keys().map(String::as_str)).join(", ");
@@ -151,7 +151,7 @@ fn other_primary(node: &Node, name: &str, job: &Job) -> Option<String> {
     let state = node.try_manager()?.current_state()?;
     let has_data = |host: &&str| !matches!(job, Job::Backup(_)) || catalog::is_in_sync(&state, name, host);
     let needs_primary =
-        state.catalog().volumes.get(name)?.is_multi_copy || node.find(name).is_none() || !has_data(&node.name());
+        state.catalog.volumes.get(name)?.is_multi_copy || node.find(name).is_none() || !has_data(&node.name());
     catalog::holder(&state, name)
         .filter(has_data)
         .or_else(|| catalog::job_runner(&state, name))

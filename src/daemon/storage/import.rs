@@ -28,7 +28,7 @@ struct UnusedDisks {
 
 /// Finds what a request asks for. The result lacks the generation, which [`prepare`] returns.
 pub(crate) fn find(node: &Node, state: &ClusterState, request: &ImportVolume) -> Result<(Import, Condition), Error> {
-    let catalog = state.catalog();
+    let catalog = &state.catalog;
     let UnusedDisks { found, records } = scan(node, catalog, request)?;
     let mut chosen = choose(&found, node.name(), request)?.clone();
     let disk = records[&chosen.id].clone();

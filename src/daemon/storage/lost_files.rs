@@ -38,7 +38,7 @@ impl LostFiles {
 
     pub(super) async fn run_pass(&mut self, manager: &Arc<Manager>, state: &ClusterState) {
         let mut known = std::mem::take(&mut self.0);
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             let Some((node, pool)) = volume.secondary_without_file(state, name) else { continue };
             let first = || Timer { due_at: Instant::now() + FIRST_DELAY, delay: FIRST_DELAY };
             let mut timer = known.remove(name).unwrap_or_else(first);
@@ -66,7 +66,7 @@ async fn replace(
 ) -> Result<(), Error> {
     let offers = probe::offers(manager, state, None, |it| (it == node).then(|| pool.to_owned())).await;
     let plan = |edit: &mut Edit<'_>| {
-        let volume = edit.state.catalog().volume(name)?;
+        let volume = edit.state.catalog.volume(name)?;
         if volume.secondary_without_file(edit.state, name) != Some((node, pool))
             || !volume.may_lose_a_copy(edit.state, name)
         {

@@ -11,7 +11,7 @@ const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Checks that `node`, which is this one, can run the volume `name` with this size and these rules.
 pub(super) fn check(state: &ClusterState, node: &str, name: &str, size: u64, is_multi_copy: bool) -> Result<(), Error> {
-    let present = state.catalog().volumes.get(name).filter(|volume| volume.copies.contains_key(node));
+    let present = state.catalog.volumes.get(name).filter(|volume| volume.copies.contains_key(node));
     memory::check(name, node, added_bytes(present, size, is_multi_copy), RESERVE_BYTES)
         .map_err(|lack| Error::of(ErrorKind::NoSpace, lack.to_string()))
 }

@@ -59,7 +59,7 @@ pub(crate) async fn maintain(manager: Weak<Manager>) {
 }
 
 fn mount_count(state: &ClusterState) -> usize {
-    state.catalog().volumes.values().filter(|volume| volume.mount.is_some()).count()
+    state.catalog.volumes.values().filter(|volume| volume.mount.is_some()).count()
 }
 
 #[derive(Default)]
@@ -80,7 +80,7 @@ impl MountPoints {
         let now = Timestamp(clock::time_of_day().as_secs());
         let mut configured = BTreeSet::new();
         let mut idle = BTreeSet::new();
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             let Some(mount) = &volume.mount else { continue };
             configured.insert(mount.directory.clone());
             if volume.host(&self.node).is_some() && catalog::holder(state, name) != Some(self.node.as_str()) {

@@ -146,12 +146,12 @@ fn is_offered_on_general_ports(node: &Node, name: &str) -> bool {
     let Some(manager) = node.try_manager() else { return true };
     let state = manager.consensus().latest();
     verifies_clients
-        || state.catalog().volumes.get(name).is_none_or(|it| it.allows_network_writes || it.exports.is_empty())
+        || state.catalog.volumes.get(name).is_none_or(|it| it.allows_network_writes || it.exports.is_empty())
 }
 
 /// A TCP URI of a volume with its virtual IP in place of the node's address. `None` unless the port accepts connections to that IP.
 fn with_virtual_ip(node: &Node, name: &str, uri: &str) -> Option<String> {
-    let ip = node.try_manager()?.consensus().latest().catalog().volumes.get(name)?.virtual_ip()?;
+    let ip = node.try_manager()?.consensus().latest().catalog.volumes.get(name)?.virtual_ip()?;
     let server = uri.split('/').nth(2)?;
     let port = server.parse::<SocketAddr>().ok()?.port();
     let fixed = node.shared_port.into_iter().chain(node.activated_tcp_ports()).find(|address| address.port() == port);
@@ -284,7 +284,7 @@ pub(crate) async fn offers(
     for (node, _) in
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {
-        let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
+        let pool = pool_on(node).filter(|pool| state.catalog.has_pool_on(pool, node));
         let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
         calls.spawn(boxed(async move {
             let (offer, is_silent) = ask_for_offer(&manager, &node, needs, pool).await;
@@ -414,7 +414,7 @@ fn link_objection(node: &Node, needs: &Needs) -> Option<Error> {
     // An existing volume must still be able to replace a lost copy.
     let directory = needs.directory.as_ref().filter(|_| needs.port.is_none())?;
     let (state, wanted) = (node.try_manager()?.consensus().latest(), resolve_links(Path::new(directory)));
-    let others = state.catalog().volumes.iter().filter(|(name, _)| **name != needs.name);
+    let others = state.catalog.volumes.iter().filter(|(name, _)| **name != needs.name);
     let mut mounts = others.filter_map(|(name, volume)| Some((name, &volume.mount.as_ref()?.directory)));
     let (owner, other) = mounts.find(|(_, other)| {
         let other = resolve_links(Path::new(other));
@@ -459,7 +459,7 @@ fn needed_directories(node: &Node) -> Vec<PathBuf> {
     let mut needed = Vec::from(["cluster", "volumes", "pools/default"].map(|name| node.state_dir().join(name)));
     needed.push(node.run_dir().to_owned());
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return needed };
-    for (_, pool) in state.catalog().pools.iter().filter(|(name, _)| state.catalog().has_pool_on(name, node.name())) {
+    for (_, pool) in state.catalog.pools.iter().filter(|(name, _)| state.catalog.has_pool_on(name, node.name())) {
         if let Some(path) = pool.kind.directory() {
             needed.push(path.into());
         }
@@ -528,7 +528,7 @@ pub(crate) async fn replacement_offers(
     old: &str,
 ) -> Result<NodeOffers, Error> {
     catalog::check_site_is_known(state, name, old)?;
-    let volume = state.catalog().volume(name)?;
+    let volume = state.catalog.volume(name)?;
     let pool_on = |node: &str| volume.host(node).is_none().then(|| catalog::copy_pool(volume, Some(old)).to_owned());
     let needs = Needs::of_new_host(name, volume, None, false);
     let needs = if catalog::is_in_sync(state, name, old) { needs.as_multi_copy() } else { needs };
@@ -541,7 +541,7 @@ pub(crate) async fn check_memory_for_conversion(
     state: &ClusterState,
     name: &str,
 ) -> Result<(), Error> {
-    let volume = state.catalog().volume(name)?;
+    let volume = state.catalog.volume(name)?;
     for node in volume.copies.keys().filter(|node| !volume.is_multi_copy && catalog::is_online(state, node)) {
         let offer = offer(manager, node, Some(Needs::of_size(name, volume.size, true)), None).await;
         offer.lack_of_memory.map_or(Ok(()), Err)?;

@@ -37,7 +37,7 @@ struct Delay {
 
 /// The running requests that the leader has to continue.
 pub(super) fn requests(state: &ClusterState) -> impl Iterator<Item = &RequestRecord> {
-    state.catalog().requests.iter().filter(|it| it.ended.is_none() && matches!(it.goal, Goal::InPool | Goal::Balanced))
+    state.catalog.requests.iter().filter(|it| it.ended.is_none() && matches!(it.goal, Goal::InPool | Goal::Balanced))
 }
 
 impl Rearranger {
@@ -134,7 +134,7 @@ async fn begin_step(
     plan: impl Fn(&mut Edit<'_>) -> Result<Option<u64>, Error> + Send + Sync,
 ) -> Result<(), Error> {
     let step = |edit: &mut Edit<'_>| {
-        let current = edit.state.catalog().request(record.id).filter(|it| it.ended.is_none());
+        let current = edit.state.catalog.request(record.id).filter(|it| it.ended.is_none());
         if !matches!(current.and_then(|it| catalog::next_rearrangement(edit.state, it)), Some(HostMove::Due)) {
             return Ok(());
         }

@@ -143,7 +143,7 @@ impl Attempt {
         if self.at.elapsed() >= first * (1 << self.repeats.min(DOUBLINGS_MAX)) {
             return Ok(());
         }
-        let failure = state.catalog().volume(name)?.failure.as_ref();
+        let failure = state.catalog.volume(name)?.failure.as_ref();
         let reason = failure.map_or("its new copy was removed", |failure| &failure.reason);
         Err(self.refusal.clone().unwrap_or_else(|| catalog::undone(name, &OperationKind::ReplaceCopy, reason)))
     }
@@ -159,14 +159,14 @@ impl Relocator {
         }
         self.blocked_since.retain(|node, _| nodes.contains(node.as_str()));
         self.attempts.retain(|host, _| {
-            let is_host = state.catalog().volumes.get(&host.0).is_some_and(|volume| volume.host(&host.1).is_some());
+            let is_host = state.catalog.volumes.get(&host.0).is_some_and(|volume| volume.host(&host.1).is_some());
             is_host && (nodes.contains(host.1.as_str()) || self.lost_since.contains_key(host))
         });
     }
 
     async fn rebuild_lost_copies(&mut self, manager: &Arc<Manager>, state: &ClusterState) {
         let (known, now) = (std::mem::take(&mut self.lost_since), Timestamp(clock::time_of_day().as_secs()));
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             for node in volume.copies.keys() {
                 let delay = |state: &ClusterState| catalog::rebuild_delay(state, (name, volume), node, now);
                 let Some(limit) = delay(state) else { continue };

@@ -49,8 +49,7 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
                 }
             }
             sleep = claim_next_job(&current, &state).await;
-        } else if current.consensus().latest().catalog().volumes.values().any(|it| it.all_schedules().next().is_some())
-        {
+        } else if current.consensus().latest().catalog.volumes.values().any(|it| it.all_schedules().next().is_some()) {
             // The quorum can return without a change of the state.
             sleep = Some(RETRY_DELAY);
         }
@@ -68,7 +67,7 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 
 fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, ScheduleId, Schedule)> {
     let mut jobs = Vec::new();
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         let claimed = volume.all_schedules().filter(|(_, schedule)| catalog::claimed_by(state, schedule) == Some(node));
         jobs.extend(claimed.map(|(id, schedule)| (name.clone(), id, schedule.clone())));
     }
@@ -78,7 +77,7 @@ fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, ScheduleId, Sc
 /// Claims the job that has been due longest. Returns the time after which to look again, or `None` if no job waits.
 async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Duration> {
     let (node, now) = (manager.consensus().node(), clock::time_of_day());
-    let scheduled = state.catalog().volumes.iter().filter(|(_, volume)| volume.all_schedules().next().is_some());
+    let scheduled = state.catalog.volumes.iter().filter(|(_, volume)| volume.all_schedules().next().is_some());
     let next = |name| Some((catalog::next_job(state, name, node, Timestamp(now.as_secs()))?.0, name));
     let (due, volume) = scheduled.filter_map(|(name, _)| next(name.as_str())).min()?;
     let remaining = Duration::from_secs(due.0).saturating_sub(now);

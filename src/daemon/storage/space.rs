@@ -94,7 +94,7 @@ impl LocalSpace {
 /// This node's reply to [`SpaceCall`].
 pub(crate) async fn local_reply(node: &Node) -> BTreeMap<String, PoolSpace> {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return BTreeMap::new() };
-    measure_pools(node, state.catalog()).await.into_iter().map(|(name, space)| (name, space.pool)).collect()
+    measure_pools(node, &state.catalog).await.into_iter().map(|(name, space)| (name, space.pool)).collect()
 }
 
 /// The warnings about the nearly full file systems that this node has mounted.

@@ -89,9 +89,9 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Er
         // After a failure, a client that has left is still listed.
         let _ = timeout(LOG_TIMEOUT, spawn(async move { clients::record(&own, &recorder).await })).await;
         let state = manager.consensus().latest();
-        users.catalog_version = Some(state.catalog().version);
+        users.catalog_version = Some(state.catalog.version);
         // The device for mkfs is the cluster's own.
-        let mount = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref());
+        let mount = state.catalog.volumes.get(name).and_then(|volume| volume.mount.as_ref());
         if mount.is_some_and(|mount| mount.state == MountState::Unformatted) {
             return Ok(users);
         }
@@ -128,7 +128,7 @@ fn describe(node: &Node, client: &ClientIdentity) -> String {
 /// Lists the users of a volume on all its online hosts. For a resource from `.res` files, only this node is searched.
 pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
     let manager = node.try_manager();
-    let replies = match manager.as_ref().filter(|it| it.consensus().latest().catalog().volumes.contains_key(name)) {
+    let replies = match manager.as_ref().filter(|it| it.consensus().latest().catalog.volumes.contains_key(name)) {
         Some(manager) => ask_hosts(manager, name).await,
         None => vec![(node.name().to_owned(), local(node, name).await)],
     };
@@ -149,7 +149,7 @@ pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
     for user in users.iter_mut().filter(|user| user.kind == UserKind::Device && user.node.as_ref() == attached) {
         user.description = "volume attach".into();
     }
-    for client in state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.clients) {
+    for client in state.catalog.volumes.get(name).into_iter().flat_map(|volume| &volume.clients) {
         if !connected.iter().any(|it| it.is_same(client)) {
             users.push(build!(UserView {
                 kind: UserKind::DisconnectedClient,
@@ -168,7 +168,7 @@ pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
 /// Asks all online hosts at once, and waits until this member has applied their client records.
 async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<LocalUsers, Error>)> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
-    let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
+    let Some(volume) = state.catalog.volumes.get(name) else { return Vec::new() };
     for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
         let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
         calls.spawn(boxed(async move {
@@ -179,7 +179,7 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
     let replies = calls.join_all().await;
     let version = replies.iter().filter_map(|(_, reply)| reply.as_ref().ok()?.catalog_version).max().unwrap_or(0);
     let mut states = manager.consensus().state();
-    let _ = timeout(LOG_TIMEOUT, async { states.wait_for(|it| it.catalog().version >= version).await.is_ok() }).await;
+    let _ = timeout(LOG_TIMEOUT, async { states.wait_for(|it| it.catalog.version >= version).await.is_ok() }).await;
     replies
 }
 
@@ -257,7 +257,7 @@ pub(crate) async fn check_no_network_clients(
     name: &str,
 ) -> Result<(), Error> {
     // The record of a client on the unix socket has its node's name in place of an address.
-    let records = state.catalog().volume(name)?.clients.iter().filter(|it| !state.members.contains_key(&it.host));
+    let records = state.catalog.volume(name)?.clients.iter().filter(|it| !state.members.contains_key(&it.host));
     let on_network: Vec<String> = records.map(ToString::to_string).collect();
     if on_network.is_empty() {
         return Ok(());
@@ -276,7 +276,7 @@ pub(crate) async fn check_no_network_clients(
 /// Whether a user is the client of an export. The catalog decides whether that goes with a new writer.
 fn is_export_client(node: &Node, name: &str, user: &UserView) -> bool {
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    let volume = state.as_ref().and_then(|state| state.catalog().volumes.get(name));
+    let volume = state.as_ref().and_then(|state| state.catalog.volumes.get(name));
     volume
         .zip(user.description.split_once('@'))
         .is_some_and(|(volume, (client, _))| volume.exports.contains_key(client))
@@ -357,7 +357,7 @@ pub(crate) async fn prepare_restore(node: &Arc<Node>, name: &str, is_forced: boo
     let warnings = check(node, name, Action::Restore, is_forced).await?;
     let Some(manager) = node.try_manager() else { return Ok(warnings) };
     let state = manager.consensus().latest();
-    let volume = state.catalog().volumes.get(name);
+    let volume = state.catalog.volumes.get(name);
     catalog::check_no_failed_stop(&state, name, &volume.cloned().unwrap_or_default())?;
     Ok(warnings)
 }

@@ -55,8 +55,7 @@ async fn healed_blocks(node: &Node, names: &[String]) -> BTreeMap<(String, Strin
     let mut counts = BTreeMap::new();
     let Some(manager) = node.try_manager() else { return counts };
     let state = manager.consensus().latest();
-    for (name, volume) in state.catalog().volumes.iter().filter(|(name, it)| it.has_checksums() && names.contains(name))
-    {
+    for (name, volume) in state.catalog.volumes.iter().filter(|(name, it)| it.has_checksums() && names.contains(name)) {
         for host in volume.copies.keys().filter(|host| catalog::is_online(&state, host)) {
             if let Some(found) = probe(&manager, host, name).await.ok().and_then(|it| it.checksums) {
                 counts.insert((name.clone(), host.clone()), found.healed_blocks);

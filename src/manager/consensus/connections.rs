@@ -26,7 +26,7 @@ impl Inner {
     pub(super) async fn prune_connections(self: Arc<Self>) {
         let (mut states, mut roles) = (self.state.clone(), self.raft.server_metrics());
         let mut optional = BTreeSet::new();
-        while !optional.is_empty() || states.wait_for(|state| state.catalog().voters_max.is_some()).await.is_ok() {
+        while !optional.is_empty() || states.wait_for(|state| state.catalog.voters_max.is_some()).await.is_ok() {
             let core: BTreeSet<u64> = {
                 let roles = roles.current_and_update();
                 roles.membership_config.voter_ids().chain(roles.current_leader).map(ballots::member).collect()
@@ -46,12 +46,12 @@ impl Inner {
 /// A member that is not online is never among them, so a command such as `stonith confirm` sees for itself whether it is dead.
 /// Neither is a replication peer with several addresses, because the pings choose the path to it.
 fn optional_peers(state: &ClusterState, core: &BTreeSet<u64>, own: u64) -> BTreeSet<String> {
-    if state.catalog().voters_max.is_none() || core.contains(&own) {
+    if state.catalog.voters_max.is_none() || core.contains(&own) {
         return BTreeSet::new();
     }
     let learners = state.members.iter().filter(|(_, member)| member.number != own && !core.contains(&member.number));
     let own = state.members.iter().find(|(_, member)| member.number == own).map_or("", |(name, _)| name);
-    let is_peer = |name: &str| state.catalog().volumes.values().any(|it| it.host(own).and(it.host(name)).is_some());
+    let is_peer = |name: &str| state.catalog.volumes.values().any(|it| it.host(own).and(it.host(name)).is_some());
     let learners = learners.filter(|(name, member)| member.addresses.len() < 2 || !is_peer(name));
     learners.map(|(name, _)| name).filter(|name| is_online(state, name)).cloned().collect()
 }

@@ -139,7 +139,7 @@ impl Consensus {
             let (inner, state) = (self.inner(), self.latest());
             let view = inner.voting_view(&state);
             let has_surplus_vote = view.current.get(self.node()) > view.wanted.get(self.node());
-            if state.catalog().voters_max.is_none() || view.is_committed && !has_surplus_vote {
+            if state.catalog.voters_max.is_none() || view.is_committed && !has_surplus_vote {
                 return;
             }
             if let Some(node) = inner.better_leader(&state, &view, true).filter(|_| view.is_committed) {

@@ -57,7 +57,7 @@ fn zone_of(host: HostId) -> usize {
 pub(super) fn voting_entry(state: &ClusterState, change: VotingChange) -> Entry {
     let mut edit = Edit::new(state, Timestamp(0), 0);
     edit.change_voting(change);
-    edit.into_entry(state.catalog().version, NAMES[0]).expect("the edit has a change")
+    edit.into_entry(state.catalog.version, NAMES[0]).expect("the edit has a change")
 }
 
 impl Process {
@@ -124,7 +124,7 @@ pub(super) fn wait_for_voters(sim: &mut ClusterSimulation) {
             (0..sim.hosts.len()).filter(|it| sim.hosts[*it].process.is_some()).collect();
         let are_online = running.iter().all(|host| is_online(state, NAMES[*host]));
         running.retain(|host| state.votes_of(NAMES[*host]) > 0);
-        let count = state.catalog().voters_max.filter(|limit| *limit <= running.len()).unwrap_or(3);
+        let count = state.catalog.voters_max.filter(|limit| *limit <= running.len()).unwrap_or(3);
         let zones = |hosts: &BTreeSet<HostId>| hosts.iter().copied().map(zone_of).collect::<BTreeSet<_>>();
         if are_online && voters.len() == count && voters.is_subset(&running) && zones(&voters) == zones(&running) {
             return;

@@ -66,7 +66,7 @@ fn submit(sim: &mut ClusterSimulation, value: Timeouts) {
     let state = sim.log.state();
     let mut edit = Edit::new(state, Timestamp(0), 0);
     edit.change_timeouts(value);
-    let entry = edit.into_entry(state.catalog().version, NAMES[0]).expect("the edit has a change");
+    let entry = edit.into_entry(state.catalog.version, NAMES[0]).expect("the edit has a change");
     let host = sim.rng.below(DATA as u64) as HostId;
     sim.send_input(host, 0, Input::Configure(entry));
 }

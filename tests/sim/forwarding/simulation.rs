@@ -228,7 +228,7 @@ impl Simulation {
         }
         let Some(index) = self.pick(self.proposals.len()) else { return };
         self.log.commit(&self.proposals.swap_remove(index));
-        for attachment in self.log.latest().catalog().volumes[VOLUME].attachments() {
+        for attachment in self.log.latest().catalog.volumes[VOLUME].attachments() {
             if self.devices.iter().all(|it| it.id != attachment.id) {
                 let (id, node, created) = (attachment.id, index_of(&attachment.node), self.log.states.len() - 1);
                 let writes_from = self.step + self.rng.spread(1, 200) as u32;

@@ -34,7 +34,7 @@ pub(super) struct Log {
 pub(super) fn grant_changes(state: &ClusterState, changes: impl IntoIterator<Item = GrantChange>) -> Entry {
     let mut edit = Edit::new(state, Timestamp(0), 1);
     changes.into_iter().for_each(|change| edit.change_grant(RESOURCE, change));
-    edit.into_entry(state.catalog().version + 1, NAMES[0]).expect("the edit changes a grant record")
+    edit.into_entry(state.catalog.version + 1, NAMES[0]).expect("the edit changes a grant record")
 }
 
 impl Deref for Log {
@@ -110,7 +110,7 @@ impl Simulation {
             };
             self.note(|| format!("LOG {}", describe_entry(entry)));
             self.for_each_resource(|sim| {
-                if sim.profile.has_operations() && before.catalog().version != sim.log.state().catalog().version {
+                if sim.profile.has_operations() && before.catalog.version != sim.log.state().catalog.version {
                     sim.on_catalog_changed(&before);
                 }
                 if record_in(&before, sim.resource).version != sim.log.record().version {

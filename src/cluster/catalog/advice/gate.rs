@@ -205,7 +205,7 @@ impl<'a> AdviceGate<'a> {
 
     /// The command that shows the subject of refused advice.
     fn explanation(&self, advice: &Advice) -> Advice {
-        match self.subject(advice).filter(|subject| self.state.catalog().volumes.contains_key(*subject)) {
+        match self.subject(advice).filter(|subject| self.state.catalog.volumes.contains_key(*subject)) {
             Some(volume) => Advice::command(&["volume", "show", volume]),
             None => self.why(advice),
         }

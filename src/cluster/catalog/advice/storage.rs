@@ -35,7 +35,7 @@ pub(super) fn plan(action: &StorageAction, edit: &mut Edit<'_>, own: &str) -> Re
         }
         A::RemoveCopy { volume, node } => catalog::plan_remove_copy(edit, volume, node),
         A::ReplaceDisk { volume, node } => {
-            let pool = catalog::copy_pool(state.catalog().volume(volume)?, Some(node));
+            let pool = catalog::copy_pool(state.catalog.volume(volume)?, Some(node));
             catalog::plan_replace(edit, volume, node, pool, offers).map(drop)
         }
         A::Unexport { volume, client } => catalog::unexport_volume(edit, volume, Some(client)).map(drop),

@@ -206,7 +206,7 @@ impl Breach {
     pub(super) fn policy(&self, planned: &PlannedState<'_>) -> Policy {
         match self {
             Self::TwoWriters { volume, writers } => {
-                let is_shared = planned.state.catalog().volumes.get(volume).is_some_and(|it| it.allows_network_writes);
+                let is_shared = planned.state.catalog.volumes.get(volume).is_some_and(|it| it.allows_network_writes);
                 match writers {
                     [WriterId::Service(_), WriterId::Service(_)] => Policy::RefuseUnlessForced,
                     [_, WriterId::Export(_)] if is_shared => Policy::Allow,
@@ -273,7 +273,7 @@ impl Breach {
     /// command has decided whether their users can wait for that.
     pub(super) fn is_part_of_operation(&self, before: &ClusterState, after: &ClusterState) -> bool {
         let operation =
-            |state: &ClusterState, name: &str| Some(state.catalog().volumes.get(name)?.operation.as_ref()?.id);
+            |state: &ClusterState, name: &str| Some(state.catalog.volumes.get(name)?.operation.as_ref()?.id);
         self.stopped_volume()
             .is_some_and(|name| operation(after, name).is_some_and(|id| operation(before, name) != Some(id)))
     }
@@ -283,6 +283,6 @@ impl Breach {
         let has_operation = |volume: &Volume| volume.operation.is_some();
         // The leader removes a replaced copy by itself, and the snapshots follow to the other copies.
         matches!(self, Self::SnapshotLost { cause: SnapshotLoss::CopyRemoved, .. })
-            || self.stopped_volume().and_then(|name| state.catalog().volumes.get(name)).is_some_and(has_operation)
+            || self.stopped_volume().and_then(|name| state.catalog.volumes.get(name)).is_some_and(has_operation)
     }
 }

@@ -14,7 +14,7 @@ use crate::scheduler::volume_users::is_mount_or_disk;
 
 /// The conflicts in which one of `volumes` takes part.
 pub(super) fn of_volumes(planned: &PlannedState<'_>, volumes: &BTreeSet<&str>) -> Vec<Breach> {
-    let all = &planned.state.catalog().volumes;
+    let all = &planned.state.catalog.volumes;
     let affected = Vec::from_iter(all.iter().filter(|(name, _)| volumes.contains(name.as_str())));
     let mut found: Vec<Breach> = affected.iter().flat_map(|(name, volume)| of_writers(planned, name, volume)).collect();
     if affected.iter().any(|(_, volume)| volume.mount.is_some()) {
@@ -81,7 +81,7 @@ fn of_mount_points(planned: &PlannedState<'_>) -> Vec<Breach> {
     let services = tree::all(&planned.stored().services);
     let kinds: BTreeMap<&str, &ServiceKind> = services.into_iter().map(|it| (it.id.as_str(), &it.kind)).collect();
     let mut mounts = Vec::new();
-    for (name, volume) in &planned.state.catalog().volumes {
+    for (name, volume) in &planned.state.catalog.volumes {
         let Some(mount) = &volume.mount else { continue };
         let directory = match kinds.get(mount_service(name).as_str()) {
             Some(ServiceKind::Primitive(primitive)) => {
@@ -105,7 +105,7 @@ fn of_mount_points(planned: &PlannedState<'_>) -> Vec<Breach> {
 }
 
 fn of_volume_addresses(planned: &PlannedState<'_>) -> Vec<Breach> {
-    let volumes = planned.state.catalog().volumes.iter();
+    let volumes = planned.state.catalog.volumes.iter();
     let owners: BTreeMap<IpAddr, &String> = volumes.filter_map(|(name, it)| Some((it.virtual_ip()?, name))).collect();
     let mut found = Vec::new();
     for (address, service) in virtual_ips(planned.stored()) {

@@ -97,7 +97,7 @@ fn plan_at(state: &ClusterState, moment: Moment, now: Timestamp) -> Plan {
     let mut configuration = effective::configuration(&state);
     for (service, name) in effective::volumes(&configuration) {
         let root = tree::root(&configuration.services, &service).map(|root| root.id.clone());
-        let Some((volume, root)) = state.catalog().volumes.get(&name).zip(root) else { continue };
+        let Some((volume, root)) = state.catalog.volumes.get(&name).zip(root) else { continue };
         for node in stopping_hosts(&state, &name, volume, moment) {
             configuration.locations.push(Location::new(format!("{name}-stops-on-{node}"), &root, node, Score::NEVER));
         }
@@ -131,7 +131,7 @@ fn stopping_hosts<'a>(state: &ClusterState, name: &str, volume: &'a Volume, mome
 fn unconfigured_services(state: &ClusterState) -> BTreeSet<String> {
     let is_configured = |id: &str| state.configuration().is_some_and(|it| tree::find(&it.services, id).is_some());
     let mut services = BTreeSet::new();
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         services.extend(volume.copies.is_empty().then(|| name.clone()));
         services.extend(volume.mount.is_some().then(|| mount_service(name)));
         services.extend(volume.vip.is_some().then(|| address_service(name)));

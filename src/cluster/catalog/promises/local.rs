@@ -94,7 +94,7 @@ pub fn review_local(
         }
         LocalChange::Device { resource } => {
             // This writes no log entry that could clear the flag, and `--force` would not keep the creator from formatting.
-            if state.catalog().volumes.get(resource).is_some_and(|it| it.awaits_format) {
+            if state.catalog.volumes.get(resource).is_some_and(|it| it.awaits_format) {
                 let message = format!(
                     "{resource} awaits its format, so its creator would format over the writes to this device; `shimai volume attach` gives a device and keeps the data"
                 );
@@ -119,7 +119,7 @@ fn review_verb(
     if has_grants || effective::unprotected_volumes(before.stored()).values().any(|it| it == name) {
         check_not_reserved(verb, node, name, has_grants, consent)?;
     }
-    let Some(volume) = state.catalog().volumes.get(name).filter(|_| has_grants) else { return Ok(Verdict::default()) };
+    let Some(volume) = state.catalog.volumes.get(name).filter(|_| has_grants) else { return Ok(Verdict::default()) };
     let primary = holder(state, name);
     let is_primary = primary == Some(node);
     let effect = match verb {
@@ -161,7 +161,7 @@ fn review_verb(
 pub(super) fn introduced(before: &PlannedState<'_>, after: &PlannedState<'_>, name: &str) -> Vec<Breach> {
     let needs = Need::all(before, &BTreeSet::from([name]));
     // A resource from a `.res` file has no record, and cluster resources are its only writers.
-    let record = before.state.catalog().volumes.get(name).cloned().unwrap_or_default();
+    let record = before.state.catalog.volumes.get(name).cloned().unwrap_or_default();
     let judge = |planned: &PlannedState<'_>| {
         let mut found = conflicts::of_writers(planned, name, &record);
         found.extend(needs.iter().flat_map(|need| need.breaches(planned)));

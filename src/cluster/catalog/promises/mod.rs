@@ -210,7 +210,7 @@ fn compare(before: &PlannedState<'_>, after: &PlannedState<'_>, options: &Review
 
 /// The volumes on which a change can have an effect. That is all of them if it concerns the nodes or the configuration.
 fn affected_volumes<'a>(before: &'a ClusterState, after: &'a ClusterState) -> BTreeSet<&'a str> {
-    let (old, new) = (before.catalog(), after.catalog());
+    let (old, new) = (&before.catalog, &after.catalog);
     let concerns_all = after.revision() != before.revision()
         || after.leaving != before.leaving
         || new.members != old.members
@@ -245,7 +245,7 @@ pub(crate) struct BrokenPromise {
 /// The breaches of a state.
 pub(crate) fn breaches(state: &ClusterState, now: Timestamp) -> Vec<BrokenPromise> {
     let planned = PlannedState::new(state, now);
-    let volumes = state.catalog().volumes.keys().map(String::as_str).collect();
+    let volumes = state.catalog.volumes.keys().map(String::as_str).collect();
     let mut found = judge(&planned, &Need::all(&planned, &volumes), &volumes, true);
     if let Err(unsafe_change) = commands::safety::judge_as_new(planned.written()) {
         found.push(Breach::UnsafeConfiguration(unsafe_change.to_string(), unsafe_change.advice()));

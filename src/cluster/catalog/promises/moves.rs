@@ -125,8 +125,8 @@ fn misplaced_mounts<'a>(planned: &'a PlannedState<'_>) -> BTreeSet<(&'a VolumeUs
 /// the new disk, so the volume would stay without one.
 pub(super) fn replacements_without_primary(before: &PlannedState<'_>, after: &ClusterState) -> Vec<Breach> {
     let mut found = Vec::new();
-    for (name, volume) in &after.catalog().volumes {
-        let is_idle = || before.state.catalog().volumes.get(name).is_some_and(|it| it.operation.is_none());
+    for (name, volume) in &after.catalog.volumes {
+        let is_idle = || before.state.catalog.volumes.get(name).is_some_and(|it| it.operation.is_none());
         if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind == OperationKind::Replace && is_idle())
             && let Some(node) = holder(after, name)
             && operation.nodes.get(node).is_some_and(|it| it.new_disk.is_some())
@@ -145,8 +145,8 @@ pub(super) fn replacements_without_primary(before: &PlannedState<'_>, after: &Cl
 pub(super) fn locked_operations(before: &ClusterState, after: &ClusterState) -> Vec<Breach> {
     let is_locked = after.configuration().is_some_and(|it| it.options.is_locked);
     let mut found = Vec::new();
-    for (name, volume) in after.catalog().volumes.iter().filter(|_| is_locked) {
-        let earlier = before.catalog().volumes.get(name).map(|it| it.operation.as_ref().map(|it| it.id));
+    for (name, volume) in after.catalog.volumes.iter().filter(|_| is_locked) {
+        let earlier = before.catalog.volumes.get(name).map(|it| it.operation.as_ref().map(|it| it.id));
         if let Some(operation) = volume.operation.as_ref().filter(|it| earlier.is_some_and(|id| id != Some(it.id)))
             && !matches!(operation.kind, OperationKind::Delete { .. } | OperationKind::Grow)
             && volume.hosts().any(|(node, _)| operation.nodes.contains_key(node))

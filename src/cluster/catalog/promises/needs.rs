@@ -53,7 +53,7 @@ enum NeedKind {
 impl Need {
     /// The needs that concern `volumes`.
     pub(super) fn all(planned: &PlannedState<'_>, volumes: &BTreeSet<&str>) -> Vec<Self> {
-        let catalog = planned.state.catalog();
+        let catalog = &planned.state.catalog;
         let owners: BTreeMap<IpAddr, &String> =
             catalog.volumes.iter().filter_map(|(name, it)| Some((it.virtual_ip()?, name))).collect();
         let mut needs = Vec::new();
@@ -139,7 +139,7 @@ pub fn lost_with(state: &ClusterState, node: &str, absent: &[String]) -> Vec<Los
         let present = holding.without(|it| it != node && absent.iter().any(|other| other == it));
         present.without(|it| it == node).survival() < present.survival()
     };
-    let volumes = state.catalog().volumes.keys().map(String::as_str).collect();
+    let volumes = state.catalog.volumes.keys().map(String::as_str).collect();
     let loss = |Need { volume: name, kind }| {
         let volume = staying_volume(state, &name)?;
         let snapshot = match kind {
@@ -160,7 +160,7 @@ pub fn lost_with(state: &ClusterState, node: &str, absent: &[String]) -> Vec<Los
 fn staying_volume<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Volume> {
     let is_deleted =
         |volume: &Volume| matches!(volume.operation.as_ref().map(|it| &it.kind), Some(OperationKind::Delete { .. }));
-    state.catalog().volumes.get(name).filter(|volume| !is_deleted(volume))
+    state.catalog.volumes.get(name).filter(|volume| !is_deleted(volume))
 }
 
 /// The losses are steps, so that a volume which has one can still be protected from the next.
@@ -282,7 +282,7 @@ fn address_losses(
 
 /// Whether the plan leaves a volume a Primary, and as many in-sync copies as a write needs.
 fn can_be_served(planned: &PlannedState<'_>, name: &str, stops: impl Fn(&str) -> bool) -> bool {
-    planned.state.catalog().volumes.get(name).filter(|_| planned.has_primary(name)).is_some_and(|volume| {
+    planned.state.catalog.volumes.get(name).filter(|_| planned.has_primary(name)).is_some_and(|volume| {
         let holding = Holding::of_volume(planned.state, name, volume).as_running();
         holding.without(stops).can_acknowledge_writes()
     })

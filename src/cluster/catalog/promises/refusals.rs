@@ -56,7 +56,7 @@ impl Breach {
             }
             Self::MountPointsOverlap { mounts: [one, other] } => {
                 let has_mount = |(name, directory): &(String, String)| {
-                    let mount = before.state.catalog().volumes.get(name).and_then(|it| it.mount.as_ref());
+                    let mount = before.state.catalog.volumes.get(name).and_then(|it| it.mount.as_ref());
                     mount.is_some_and(|mount| mount.directory == *directory)
                 };
                 let [(_, directory), (owner, other)] = if has_mount(one) { [other, one] } else { [one, other] };
@@ -271,7 +271,7 @@ fn why(name: &str) -> Advice {
 }
 
 fn attachment(state: &ClusterState, name: &str, id: u64) -> Attachment {
-    let found = state.catalog().volumes.get(name).and_then(|volume| volume.attachments().find(|it| it.id == id));
+    let found = state.catalog.volumes.get(name).and_then(|volume| volume.attachments().find(|it| it.id == id));
     found.cloned().expect("a stall is about an attachment of the state that has the need")
 }
 
@@ -280,7 +280,7 @@ fn leaving_node<'a>(before: &'a ClusterState, after: &'a ClusterState) -> Option
 }
 
 fn has_writer(planned: &PlannedState<'_>, name: &str, writer: &WriterId) -> bool {
-    let Some(volume) = planned.state.catalog().volumes.get(name) else { return false };
+    let Some(volume) = planned.state.catalog.volumes.get(name) else { return false };
     match writer {
         WriterId::Device | WriterId::Load(_) => false,
         // A mount that has no cluster resource yet.
@@ -342,7 +342,7 @@ fn address_refusal(owner: &str, name: &str, client: &str, cause: AddressLoss) ->
 
 fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cause: &Stall) -> Error {
     let node = &attachment.node;
-    let volume = before.catalog().volumes.get(name).cloned().unwrap_or_default();
+    let volume = before.catalog.volumes.get(name).cloned().unwrap_or_default();
     let holding = Holding::of_volume(before, name, &volume);
     let is_reader = volume.readers.iter().any(|it| it.id == attachment.id);
     let message = match cause {
@@ -371,7 +371,7 @@ fn stall_refusal(before: &ClusterState, name: &str, attachment: &Attachment, cau
 }
 
 fn data_refusal(before: &ClusterState, after: &ClusterState, name: &str) -> Error {
-    let Some((node, volume)) = leaving_node(before, after).zip(before.catalog().volumes.get(name)) else {
+    let Some((node, volume)) = leaving_node(before, after).zip(before.catalog.volumes.get(name)) else {
         let message = format!("after this change, no node would have every acknowledged write of {name}");
         return Error::new(message).advise(show(name));
     };
@@ -397,7 +397,7 @@ fn snapshot_refusal(
         let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
         return Error::new(message).advise(StorageAction::Evacuate { node: node.into() });
     }
-    let record = before.catalog().volumes.get(name).and_then(|volume| volume.snapshots.get(snapshot));
+    let record = before.catalog.volumes.get(name).and_then(|volume| volume.snapshots.get(snapshot));
     let nodes = record.into_iter().flat_map(|it| it.parts.keys()).map(String::as_str);
     let nodes = nodes.filter(|node| !will_leave(before, name, node));
     let node = Vec::from_iter(nodes).join(", ");

@@ -16,7 +16,7 @@ const CREATED: u64 = 1000;
 fn change(state: &mut ClusterState, now: u64, change: impl FnOnce(&mut Edit<'_>)) {
     let mut edit = Edit::new(state, Timestamp(now), now);
     change(&mut edit);
-    if let Some(entry) = edit.into_entry(state.catalog().version + 1, "a") {
+    if let Some(entry) = edit.into_entry(state.catalog.version + 1, "a") {
         state.apply(LeaderId::default(), &entry).unwrap();
     }
 }
@@ -49,7 +49,7 @@ fn next(state: &ClusterState, node: &str, now: u64) -> Option<(u64, JobKind)> {
 }
 
 fn schedule(state: &ClusterState, job: JobKind) -> &Schedule {
-    &state.catalog().volumes["data"].schedules[&job]
+    &state.catalog.volumes["data"].schedules[&job]
 }
 
 fn claim_on_all(state: &mut ClusterState, now: u64) {
@@ -190,7 +190,7 @@ fn snapshot_schedules_that_are_due_together_run_in_turn() {
     });
     assert_eq!(next_run(&state, "data", "b", Timestamp(1250)), Some((Timestamp(1100), daily.clone())));
     change(&mut state, 1250, |edit| remove_schedule(edit, "data", &daily).unwrap());
-    assert!(state.catalog().volumes["data"].named_schedules.is_empty());
+    assert!(state.catalog.volumes["data"].named_schedules.is_empty());
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
             SnapshotRetention::new("data", volume, Default::default(), &name).delete_expired(edit);
             finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(name));
         });
-        state.catalog().volumes["data"].snapshots.values().map(|it| it.id).collect::<Vec<_>>()
+        state.catalog.volumes["data"].snapshots.values().map(|it| it.id).collect::<Vec<_>>()
     };
     end_snapshot_run(&mut state, 1);
     claim_on_all(&mut state, 1101);

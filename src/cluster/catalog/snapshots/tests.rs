@@ -22,23 +22,23 @@ fn served_volume() -> ClusterState {
         volume.copies.insert(node.into(), VolumeCopy::default());
     }
     for name in ["data", "log"] {
-        state.grants.catalog_mut().volumes.insert(name.into(), volume.clone());
+        state.catalog_mut().volumes.insert(name.into(), volume.clone());
         let seed = GrantChange::Seed { nodes: NODES.map(str::to_owned).into(), generation: 0x100 };
         state.grants.change(name, &seed, |_| Some(incarnation));
         let (grantee, after) =
             (Grantee { node: "alpha".into(), incarnation }, state.grants.record(name).unwrap().epoch);
         let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), judged: None };
-        state.grants.apply(LeaderId::default(), name, &grant, |_| Some(incarnation)).unwrap();
+        state.grants.apply(LeaderId::default(), name, &grant, state.level, |_| Some(incarnation)).unwrap();
     }
     state
 }
 
 fn change<T>(state: &mut ClusterState, decide: impl FnOnce(&mut Edit<'_>) -> T) -> T {
-    let seed = state.catalog().disk_ids().len() as u64;
+    let seed = state.catalog.disk_ids().len() as u64;
     let mut edit = Edit::new(state, Timestamp::default(), seed);
     let result = decide(&mut edit);
     let catalog = edit.catalog;
-    *state.grants.catalog_mut() = catalog;
+    *state.catalog_mut() = catalog;
     result
 }
 
@@ -56,10 +56,10 @@ fn finish(state: &mut ClusterState, snapshot: &Snapshot, node: &str) {
 
 /// The nodes with a ready part, or `None` without the snapshot; and the nodes with a tombstone.
 fn outcome(state: &ClusterState) -> (Option<Vec<&str>>, Vec<&str>) {
-    let snapshot = state.catalog().volumes["data"].snapshots.get("one");
+    let snapshot = state.catalog.volumes["data"].snapshots.get("one");
     let ready =
         snapshot.map(|it| it.parts.iter().filter(|(_, part)| part.is_ready).map(|(node, _)| node.as_str()).collect());
-    let mut discarded: Vec<&str> = state.catalog().tombstones.values().map(|it| it.node.as_str()).collect();
+    let mut discarded: Vec<&str> = state.catalog.tombstones.values().map(|it| it.node.as_str()).collect();
     discarded.sort_unstable();
     (ready, discarded)
 }
@@ -104,7 +104,7 @@ fn capture_under_another_grant_is_void() {
     capture.epoch -= 1;
     change(&mut state, |edit| record_capture(edit, "data", snapshot.id, "alpha", &Ok(capture)));
     assert_eq!(outcome(&state), (None, NODES.into()));
-    assert_eq!(state.catalog().volumes["data"].failure.as_ref().map(|it| it.operation), Some(snapshot.id));
+    assert_eq!(state.catalog.volumes["data"].failure.as_ref().map(|it| it.operation), Some(snapshot.id));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn lost_coordinator_voids_the_snapshot_before_the_capture_and_only_its_part_afte
 fn attach_migratable(state: &mut ClusterState) {
     let attachment =
         Attachment { id: 7, node: "bravo".into(), forwarding: Some(Forwarding::default()), ..Attachment::default() };
-    state.grants.catalog_mut().volumes.get_mut("data").unwrap().attachment = Some(attachment);
+    state.catalog_mut().volumes.get_mut("data").unwrap().attachment = Some(attachment);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn request_waits_for_the_next_primary_only_with_a_migratable_attachment() {
 fn primary_follows_an_attachment_only_after_the_capture_of_a_snapshot() {
     let attracts = |state: &mut ClusterState| {
         change(state, |edit| attract_primary(edit, "data", 7));
-        state.catalog().volumes["data"].attachment.clone().unwrap().forwarding.unwrap().attracts_primary
+        state.catalog.volumes["data"].attachment.clone().unwrap().forwarding.unwrap().attracts_primary
     };
     let mut state = served_volume();
     attach_migratable(&mut state);
@@ -170,7 +170,7 @@ fn refused_request_changes_nothing() {
     check(offline, "data", "one", "needs a Primary");
     let taken = Snapshot { state: SnapshotState::Taken, ..Snapshot::default() };
     let snapshots = (0..SNAPSHOTS_MAX).map(|number| (format!("s{number}"), taken.clone()));
-    full.grants.catalog_mut().volumes.get_mut("data").unwrap().snapshots.extend(snapshots);
+    full.catalog_mut().volumes.get_mut("data").unwrap().snapshots.extend(snapshots);
     check(full, "data", "one", "which is the limit");
     begin(&mut state);
     check(state.clone(), "data", "one", "already exists");
@@ -190,7 +190,7 @@ fn failure_or_deletion_of_an_unfinished_snapshot_removes_its_whole_group() {
             }
         });
         assert_eq!(outcome(&state), (None, vec!["alpha", "alpha", "bravo", "bravo"]));
-        let failure = state.catalog().volumes["data"].failure.as_ref().unwrap();
+        let failure = state.catalog.volumes["data"].failure.as_ref().unwrap();
         assert!(failure.operation == ids[0].1 && failure.reason.contains("log"), "{failure:?}");
     }
 }

@@ -266,7 +266,7 @@ fn snapshot_for_a_clone_is_deleted_when_its_daemon_is_gone() {
         assert!(cluster.edit(|edit, _| request_clone_snapshot(edit, "data", "twin", "a")).unwrap_err().is_transient);
         end(&mut cluster, "d");
         cluster.commit_edit(delete_spent_clone_snapshots);
-        assert_eq!((cluster.volume("data").snapshots.len(), cluster.state.catalog().tombstones.len()), (0, 3));
+        assert_eq!((cluster.volume("data").snapshots.len(), cluster.state.catalog.tombstones.len()), (0, 3));
     }
 }
 

@@ -22,7 +22,7 @@ fn clone_max_stays_at_least_at_the_number_of_hosts() {
     for (limit, expected, hints) in [(1, 3, 1), (3, 3, 0), (4, 4, 0)] {
         let command = format!("resource meta data-clone clone-max={limit}");
         let mut change = crate::commands::load(cluster.state.configuration().unwrap(), &command).unwrap();
-        keep_hosts_running(cluster.state.catalog(), &mut change);
+        keep_hosts_running(&cluster.state.catalog, &mut change);
         assert_eq!((change.configuration.services[0].meta.clone_max, change.hints.len()), (Some(expected), hints));
     }
 }
@@ -54,7 +54,7 @@ fn record_gets_the_mount_point_and_address_of_an_updated_resource() {
     assert!(has_changed_services(&cluster.state));
     cluster.commit_edit(record_changed_services);
     assert!(!has_changed_services(&cluster.state));
-    let volume = &cluster.state.catalog().volumes["data"];
+    let volume = &cluster.state.catalog.volumes["data"];
     assert_eq!(volume.mount.as_ref().unwrap().directory, "/srv/new");
     assert_eq!(volume.vip.as_deref(), Some("192.0.2.2/24"));
     cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap();

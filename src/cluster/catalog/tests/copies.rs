@@ -178,11 +178,11 @@ fn arbiter_with_a_former_nodes_name_keeps_no_tombstone() {
     cluster.remove("c").unwrap();
     cluster.drop_copy("c");
     cluster.commit_edit(run_leader_pass);
-    assert_eq!(cluster.state.catalog().tombstones.len(), 1);
+    assert_eq!(cluster.state.catalog.tombstones.len(), 1);
     cluster.state.members.get_mut("c").unwrap().kind = crate::state::MemberKind::Arbiter;
     assert!(needs_leader_pass(&cluster.state));
     cluster.commit_edit(run_leader_pass);
-    assert!(cluster.state.catalog().tombstones.is_empty());
+    assert!(cluster.state.catalog.tombstones.is_empty());
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn removal_keeps_the_redundancy_that_is_left() {
     cluster.remove("c").unwrap();
     cluster.drop_copy("c");
     assert_eq!(cluster.hosts_and_minimum(), ("ab".into(), 1));
-    assert_eq!(cluster.state.catalog().tombstones.len(), 1, "c deletes its disk when it returns");
+    assert_eq!(cluster.state.catalog.tombstones.len(), 1, "c deletes its disk when it returns");
     assert_refused(cluster.remove("a"), "at least two copies");
     assert_refused(Cluster::with_copies(2).remove("a"), "at least two copies");
 }
@@ -447,7 +447,7 @@ fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
     take(&mut cluster, "d");
     finish_as_of(&mut cluster, &earlier, "d");
     assert_eq!(cluster.volume("data").snapshots.len(), 1, "the end of the earlier resync is recorded late");
-    assert_eq!(cluster.state.catalog().tombstones.len(), 1, "the newer image replaces the older one");
+    assert_eq!(cluster.state.catalog.tombstones.len(), 1, "the newer image replaces the older one");
     finish(&mut cluster, "d");
     assert!(cluster.volume("data").snapshots.is_empty());
 

@@ -88,7 +88,7 @@ fn call_numbers_go_with_a_deleted_volume_in_a_log_from_level_4_on() {
     for (level, left) in [(SAFETY_LEVEL, 1), (MEMBERS_LEVEL, 0)] {
         let mut cluster = Cluster::served_by_a(2);
         let calls_after_cleanup = |cluster: &mut Cluster| {
-            cluster.state.grants.set_level(level);
+            cluster.state.level = level;
             cluster.apply(&Entry::Report(Report::Cleanup { service: Some("data".into()), node: Some("a".into()) }));
             cluster.start("b");
             ["a", "b"].map(|node| cluster.state.status.nodes[node].calls.len())

@@ -52,7 +52,7 @@ fn export_keeps_its_access_unless_the_request_names_another() {
     ] {
         let request = NewExport { is_read_only, is_shared, ..without_options("one") };
         export(&mut cluster, &request).unwrap();
-        let saved = &cluster.state.catalog().volumes["data"].exports["one"];
+        let saved = &cluster.state.catalog.volumes["data"].exports["one"];
         assert_eq!((saved.is_read_only, saved.is_shared), expected, "{request:?}");
     }
 }
@@ -85,7 +85,7 @@ fn new_shared_export_gets_the_address_and_port_of_the_migration_source() {
         (NewExport { is_read_only: Some(true), ..writer("backup") }, None, EXPORT_PORT),
     ] {
         export(&mut cluster, &request).unwrap();
-        let saved = &cluster.state.catalog().volumes["data"].exports[&request.client];
+        let saved = &cluster.state.catalog.volumes["data"].exports[&request.client];
         assert_eq!((saved.address.as_deref(), saved.port), (address, port), "{request:?}");
     }
 }

@@ -52,7 +52,7 @@ fn published_states_are_exact_and_are_not_copied_while_readers_lag() {
         assert_eq!(writer.apply(&mut state, by, &entry), expected.apply(by, &entry));
         assert!(state == expected, "after entry {index}");
         assert_eq!(cursors[0].advance(&state), cursors[1].advance(&expected));
-        catalogs.insert(std::ptr::from_ref(state.catalog()));
+        catalogs.insert(std::ptr::from_ref(&*state.catalog));
         published = Arc::new(state);
     }
     assert_eq!((copies, catalogs.len()), (4, 4), "270 entries need one state more than the readers hold");
@@ -95,7 +95,7 @@ fn create_costs_the_reconciler_the_same_among_ten_and_a_thousand_volumes() {
 fn audit_wakes_a_volume_that_has_changed_without_a_key_and_its_steps_wait_for_quorum() {
     let mut state = with_volumes(3).state;
     let mut reconciler = settled_reconciler(&state);
-    state.grants.catalog_mut().volumes.remove("data");
+    state.catalog_mut().volumes.remove("data");
     assert_eq!(run_duties(&mut reconciler, &state, true), []);
     assert_eq!(reconciler.audit(&state), ["data"]);
     assert_eq!(run_duties(&mut reconciler, &state, false), [Duty::ClientRules, Duty::Descriptions]);

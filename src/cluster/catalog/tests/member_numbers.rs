@@ -31,7 +31,7 @@ impl Cluster {
     /// The member numbers in the part, the tombstone and the attachment of c.
     fn numbers_of_c(&self) -> [Option<u64>; 3] {
         let volume = self.volume("data");
-        let tombstone = self.state.catalog().tombstones.values().find(|it| it.node == "c").unwrap();
+        let tombstone = self.state.catalog.tombstones.values().find(|it| it.node == "c").unwrap();
         [volume.snapshots["s"].parts["c"].member, tombstone.member, volume.attachment.as_ref().unwrap().member]
     }
 }
@@ -42,7 +42,7 @@ fn new_records_get_member_numbers_and_stored_ones_when_their_volume_changes() {
     cluster.add_records_of_c();
     assert_eq!(cluster.numbers_of_c(), [Some(3); 3]);
 
-    let catalog = cluster.state.grants.catalog_mut();
+    let catalog = cluster.state.catalog_mut();
     catalog.tombstones.values_mut().for_each(|tombstone| tombstone.member = None);
     let volume = catalog.volumes.get_mut("data").unwrap();
     volume.attachment.as_mut().unwrap().member = None;
@@ -111,13 +111,13 @@ fn removal_ends_forwarded_attachments_only_by_force_and_keeps_every_disk() {
     };
     assert_refused(cluster.edit(remove), "data is attached on c");
 
-    let disks = cluster.state.catalog().disk_ids();
+    let disks = cluster.state.catalog.disk_ids();
     let (entry, warnings) = cluster.forced_leave("c");
     assert!(warnings.iter().any(|it| it.contains("data is attached on c")), "{warnings:?}");
     assert!(cluster.apply(&entry));
     assert_eq!(cluster.attached_nodes(), [""; 0]);
     assert!(cluster.volume("data").lost_attachments.is_empty());
-    assert_eq!(cluster.state.catalog().disk_ids(), disks);
+    assert_eq!(cluster.state.catalog.disk_ids(), disks);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn removal_drops_the_record_of_a_member_unless_it_has_a_copy() {
         let (entry, _) = cluster.forced_leave(node);
         assert!(cluster.apply(&entry));
     }
-    assert!(cluster.state.catalog().members.keys().eq(["c"]));
+    assert!(cluster.state.catalog.members.keys().eq(["c"]));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn return_of_a_node_ends_its_restart_but_only_a_new_machine_ends_its_departure()
     cluster.admit("a");
     assert_eq!(cluster.state_of("a"), Some(AttachOnly));
     assert!(cluster.apply(&Entry::Leave { node: "a".into() }) && cluster.apply(&Entry::Dismiss { node: "a".into() }));
-    assert!(cluster.state_of("a").is_none() && cluster.state.catalog().members.is_empty());
+    assert!(cluster.state_of("a").is_none() && cluster.state.catalog.members.is_empty());
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn time_until_a_rebuild_outlasts_the_leader_and_does_not_apply_to_a_restart() {
     assert_eq!([0, 3600, 3601].map(|now| delay(&cluster, now)), [3600, 3600, 300].map(Some));
     cluster.start("c");
     assert_eq!((cluster.state_of("c"), delay(&cluster, 9000)), (Some(Storing), None));
-    assert!(cluster.state.catalog().members.is_empty());
+    assert!(cluster.state.catalog.members.is_empty());
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn stored_records_of_level_4_keep_every_field_and_are_absent_while_unused() {
     let stored = include_str!("../../../../tests/compat/fixtures/member-states.json");
     samples::assert_survives::<Transaction>("member-states.json", stored.as_bytes());
     let mut cluster = Cluster::of(&["a", "b", "c", "d", "e"]);
-    assert!(!serde_json::to_string(&(cluster.state.catalog(), Transaction::default())).unwrap().contains("members"));
+    assert!(!serde_json::to_string(&(&cluster.state.catalog, Transaction::default())).unwrap().contains("members"));
     cluster.lose("d");
     serde_json::from_str::<Transaction>(stored).unwrap().apply(&mut cluster.state);
     let states = ["a", "b", "c", "d", "e"].map(|node| cluster.state_of(node).unwrap());

@@ -66,7 +66,7 @@ fn success(state: &ClusterState, volume: &str, step: &Step) -> StepResult {
         Step::InspectStoppedDisk { .. } => {
             // The generation of a pair's only copy must fit the record.
             let recorded = state.grants.record(volume).and_then(|record| record.current().remove(&0));
-            let is_degraded = state.catalog().volumes[volume].copies.keys().any(|node| !is_online(state, node));
+            let is_degraded = state.catalog.volumes[volume].copies.keys().any(|node| !is_online(state, node));
             let current = super::advance_copies::current_generation(state, volume);
             let generation = current.or(recorded.filter(|_| is_degraded)).unwrap_or(0x7700);
             StepResult::Inspected { disk: StoppedDisk { generation, is_clean: true } }
@@ -197,7 +197,7 @@ impl Cluster {
     }
 
     fn volume(&self, name: &str) -> &Volume {
-        self.state.catalog().volume(name).unwrap()
+        self.state.catalog.volume(name).unwrap()
     }
 
     fn grantee(&self, node: &str) -> Grantee {

@@ -82,7 +82,7 @@ impl Model {
     }
 
     fn snapshot(&mut self, name: &str) {
-        let volume = self.cluster.state.catalog().volumes.get(name);
+        let volume = self.cluster.state.catalog.volumes.get(name);
         if volume.is_some_and(|it| it.operation.is_none() && it.snapshots.is_empty()) {
             let nodes: Vec<&'static str> =
                 NODES.into_iter().filter(|node| is_in_sync(&self.cluster.state, name, node)).collect();
@@ -100,7 +100,7 @@ impl Model {
     fn lose_parts(&mut self, node: &'static str, name: &str) {
         // No protocol can save a snapshot whose part vanishes between its check and the commit that relies on that check.
         self.in_flight.clear();
-        let Some(volume) = self.cluster.state.catalog().volumes.get(name).cloned() else { return };
+        let Some(volume) = self.cluster.state.catalog.volumes.get(name).cloned() else { return };
         for snapshot in volume.snapshots.values() {
             let has_other = snapshot.parts.iter().any(|(other, part)| other != node && self.exists(other, &part.disk));
             if let Some(part) = snapshot.parts.get(node).filter(|_| has_other) {
@@ -113,7 +113,7 @@ impl Model {
     /// Checks the parts in the daemon's view, and commits the due changes or else transfers a snapshot.
     fn work_on_parts(&mut self, node: &'static str, name: &'static str, is_calm: bool) {
         let view = Arc::clone(&self.views[node]);
-        let Some(volume) = view.catalog().volumes.get(name) else { return };
+        let Some(volume) = view.catalog.volumes.get(name) else { return };
         let own = volume
             .snapshots
             .values()
@@ -143,7 +143,7 @@ impl Model {
 
     /// Checks that every snapshot of a volume that still exists has a listed part that exists.
     fn check_snapshots(&mut self) {
-        for (name, volume) in &self.cluster.state.catalog().volumes {
+        for (name, volume) in &self.cluster.state.catalog.volumes {
             self.snapshots.extend(volume.snapshots.keys().map(|snapshot| (volume.id, snapshot.clone())));
             for (_, snapshot) in self.snapshots.iter().filter(|(id, _)| *id == volume.id) {
                 let mut parts = volume.snapshots.get(snapshot).into_iter().flat_map(|it| &it.parts);
@@ -194,7 +194,7 @@ impl Model {
 
     /// Does what the scheduler and the grant protocol would do for a volume on a node.
     fn schedule(&mut self, node: &'static str, name: &'static str) {
-        let volume = self.cluster.state.catalog().volumes.get(name).filter(|volume| volume.may_run_on(node));
+        let volume = self.cluster.state.catalog.volumes.get(name).filter(|volume| volume.may_run_on(node));
         let is_holder = holder(&self.cluster.state, name) == Some(node);
         let disk = volume.and_then(|volume| volume.host(node)).map(|host| host.disk.id);
         match disk {
@@ -226,7 +226,7 @@ impl Model {
     fn check(&mut self) {
         self.check_snapshots();
         self.history.check(&self.cluster.state);
-        let catalog = self.cluster.state.catalog();
+        let catalog = &self.cluster.state.catalog;
         let named: BTreeSet<_> = catalog.disk_ids().into_iter().collect();
         assert_eq!(named.len(), catalog.disks().count(), "a disk is in two places");
         assert!(self.disks.keys().all(|disk| named.contains(disk)), "a disk has leaked");
@@ -352,12 +352,12 @@ fn run_seeds(changes_hosts: bool, has_outages: bool) -> BTreeSet<&'static str> {
         model.calm_down();
         let state = &model.cluster.state;
         assert!(
-            state.catalog().tombstones.is_empty() && state.catalog().volumes.values().all(|it| it.operation.is_none()),
+            state.catalog.tombstones.is_empty() && state.catalog.volumes.values().all(|it| it.operation.is_none()),
             "{:#?}",
-            state.catalog()
+            &state.catalog
         );
-        assert_eq!(model.disks.len(), state.catalog().disks().count());
-        for volume in state.catalog().volumes.values() {
+        assert_eq!(model.disks.len(), state.catalog.disks().count());
+        for volume in state.catalog.volumes.values() {
             let has_backlog = |it: &VolumeCopy| it.backlog.needs_preparation || it.backlog.old_data.is_some();
             assert!(!volume.hosts().any(|(_, host)| has_backlog(host)), "a host has not caught up: {volume:#?}");
             let mut disks = volume.snapshots.values().flat_map(Snapshot::disks);

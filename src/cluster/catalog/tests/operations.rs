@@ -96,7 +96,7 @@ fn create_is_undone_if_a_build_fails_or_a_node_is_lost() {
             cluster.record("b", "data", &build, &StepResult::Failed { reason: "no room".into() });
         }
         cluster.record("b", "data", &build, &success(&cluster.state, "data", &build));
-        let catalog = cluster.state.catalog();
+        let catalog = &cluster.state.catalog;
         assert_eq!((catalog.volumes.len(), catalog.tombstones.len(), services(&cluster).len()), (0, 2, 0));
         assert_eq!(
             cluster.state.timeline.after(0).last().unwrap().detail,
@@ -223,7 +223,7 @@ fn replace_never_discards_a_disk_that_is_in_sync() {
     assert!(last_copy.volume("data").failure.is_some() && last_copy.volume("data").copies["b"].disk.id == old);
     cluster.as_holder("data", drop("b"));
     cluster.advance();
-    assert!(cluster.state.catalog().tombstones.keys().eq([&old]));
+    assert!(cluster.state.catalog.tombstones.keys().eq([&old]));
     assert_refused(replace(&mut cluster, "a"), "no other copy is online and in sync");
 }
 
@@ -271,7 +271,7 @@ fn delete_is_refused_while_the_volume_is_needed_and_does_not_wait_for_an_offline
         let mut cluster = cluster.clone();
         cluster.edit(|edit, _| plan_delete(edit, "data", keeps_disks)).unwrap();
         cluster.settle("data");
-        assert_eq!((cluster.state.catalog().tombstones.len(), cluster.in_sync("data").len()), (tombstones, in_sync));
+        assert_eq!((cluster.state.catalog.tombstones.len(), cluster.in_sync("data").len()), (tombstones, in_sync));
         assert!(services(&cluster).is_empty() && volumes_of(&cluster.state, "a").is_empty());
     }
 }
@@ -285,5 +285,5 @@ fn adopted_disk_never_gets_a_tombstone() {
     cluster.edit(|edit, _| record_adoption(edit, "data", volume)).unwrap();
     cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap();
     assert!(cluster.step("data") && cluster.step("data"));
-    assert!(cluster.state.catalog().disk_ids().is_empty() && services(&cluster).is_empty());
+    assert!(cluster.state.catalog.disk_ids().is_empty() && services(&cluster).is_empty());
 }

@@ -25,7 +25,7 @@ fn rename_keeps_the_disks_the_in_sync_set_and_the_history_and_leaves_no_referenc
         cluster.configure("constraint location data prefers a\nresource meta data resource-stickiness=7");
         cluster.force_grant("a");
         let history = history_id(&cluster.state, "data");
-        let disks = cluster.state.catalog().disk_ids();
+        let disks = cluster.state.catalog.disk_ids();
         let before = cluster.state.grants.record("data").unwrap().clone();
 
         rename(&mut cluster, "data", "store").unwrap();
@@ -38,8 +38,8 @@ fn rename_keeps_the_disks_the_in_sync_set_and_the_history_and_leaves_no_referenc
         assert!(record.epoch > before.epoch && record.version > before.version);
         assert_eq!(cluster.state.grants.copies("store").is_some(), copies == 3);
         assert_eq!(history_id(&cluster.state, "store"), history);
-        assert_eq!(cluster.state.catalog().disk_ids(), disks);
-        assert!(cluster.state.catalog().disks().all(|(_, disk)| disk.volume == "store" && disk.file_label() == "data"));
+        assert_eq!(cluster.state.catalog.disk_ids(), disks);
+        assert!(cluster.state.catalog.disks().all(|(_, disk)| disk.volume == "store" && disk.file_label() == "data"));
         assert!(cluster.state.grants.record("data").is_none() && cluster.state.grants.copies("data").is_none());
         let configuration = cluster.state.configuration().unwrap();
         assert!(!json(configuration).contains("data"), "{configuration:?}");

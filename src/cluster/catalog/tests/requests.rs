@@ -27,7 +27,7 @@ fn delete(cluster: &mut Cluster, submission: &Submission) -> Result<Option<u64>,
 }
 
 fn outcome(cluster: &Cluster, id: u64) -> Option<Result<(), ErrorKind>> {
-    request_outcome(&cluster.state, cluster.state.catalog().request(id).unwrap()).map(|it| it.map_err(|it| it.kind))
+    request_outcome(&cluster.state, cluster.state.catalog.request(id).unwrap()).map(|it| it.map_err(|it| it.kind))
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn of_two_concurrent_requests_with_one_key_the_second_finds_the_first() {
     let (_, late) = cluster.propose(create).unwrap();
     let id = cluster.edit(create).unwrap();
     assert!(!cluster.apply(&late.unwrap()) && cluster.edit(create).is_err());
-    let found = |target| submission(Some("new"), target).repetition(cluster.state.catalog()).map_err(|it| it.kind);
+    let found = |target| submission(Some("new"), target).repetition(&cluster.state.catalog).map_err(|it| it.kind);
     assert_eq!(found(Target::NewVolume), Ok(Some(Repetition { record: Some(id) })));
     assert_eq!(found(Target::Other), Err(ErrorKind::Conflict));
 }
@@ -64,7 +64,7 @@ fn late_delete_spares_a_new_volume_of_the_same_name() {
     let id = delete(&mut cluster, &by_key).unwrap().unwrap();
     cluster.settle("data");
     cluster.edit(create).unwrap();
-    assert!(cluster.state.catalog().request(id).unwrap().ended.is_some());
+    assert!(cluster.state.catalog.request(id).unwrap().ended.is_some());
     assert_eq!(
         [by_key, by_id].map(|it| delete(&mut cluster, &it)),
         [Err(ErrorKind::Conflict), Err(ErrorKind::NotFound)]
@@ -80,8 +80,8 @@ fn ended_records_expire_but_running_ones_and_the_key_of_a_volume_stay() {
             let other = submission(Some(&format!("{round}-{index}")), Target::Other);
             cluster.edit(|edit, _| other.plan(edit, &Goal::Saved, |_| Ok(()))).unwrap();
         }
-        assert!(cluster.state.catalog().requests.len() <= ENDED_MAX + 2);
-        let found = submission(Some("new"), Target::NewVolume).repetition(cluster.state.catalog());
+        assert!(cluster.state.catalog.requests.len() <= ENDED_MAX + 2);
+        let found = submission(Some("new"), Target::NewVolume).repetition(&cluster.state.catalog);
         assert_eq!(found, Ok(Some(Repetition { record })));
         cluster.settle("data");
     }
@@ -171,7 +171,7 @@ fn submit<T>(
 }
 
 fn cancel(cluster: &mut Cluster, id: u64) -> Result<(), Error> {
-    cluster.edit(|edit, _| cancel_request(edit, edit.state.catalog().request(id).unwrap()))
+    cluster.edit(|edit, _| cancel_request(edit, edit.state.catalog.request(id).unwrap()))
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn repeated_restore_keeps_the_first_snapshot_and_holds_back_a_mount() {
 #[test]
 fn snapshot_for_a_restore_needs_the_whole_size_in_a_thin_pool_too() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    let obstacle = |it: &Cluster| restore_snapshot_obstacle(it.state.catalog(), it.volume("data"), &it.offers);
+    let obstacle = |it: &Cluster| restore_snapshot_obstacle(&it.state.catalog, it.volume("data"), &it.offers);
     assert_eq!(obstacle(&cluster), None);
     cluster.offers.values_mut().for_each(|offer| (offer.usage.is_thin, offer.usage.free) = (true, 4096));
     assert!(obstacle(&cluster).is_some());
@@ -133,18 +133,18 @@ fn source_backup_counts_only_for_a_volume_without_backups_and_of_one_that_is_gon
             Ok(())
         };
         cluster.edit(change).unwrap();
-        unadopted_source(cluster.state.catalog(), cluster.volume("data"))
+        unadopted_source(&cluster.state.catalog, cluster.volume("data"))
     };
     let mut cluster = writing().0;
     let own = cluster.volume("data").id;
     assert_eq!([own, 1].map(|id| record(&mut cluster, id)), [None, Some(1)]);
-    assert_eq!(source_backup(cluster.state.catalog(), cluster.volume("data")), None, "it may run in another cluster");
+    assert_eq!(source_backup(&cluster.state.catalog, cluster.volume("data")), None, "it may run in another cluster");
     let mut adopted = writing().0;
     assert!(adopted.edit(|edit, _| adopt_backups(edit, "data")).is_err());
     record(&mut adopted, 1);
     adopted.edit(|edit, _| adopt_backups(edit, "data")).unwrap();
-    assert_eq!(source_backup(adopted.state.catalog(), adopted.volume("data")).map(|it| it.volume_id), Some(1));
-    let mut with_source = adopted.state.catalog().clone();
+    assert_eq!(source_backup(&adopted.state.catalog, adopted.volume("data")).map(|it| it.volume_id), Some(1));
+    let mut with_source = Catalog::clone(&adopted.state.catalog);
     with_source.volumes.insert("source".into(), Volume { id: 1, ..Volume::default() });
     assert_eq!(source_backup(&with_source, cluster.volume("data")), None);
     let back_up = |edit: &mut Edit<'_>, _: &_| {

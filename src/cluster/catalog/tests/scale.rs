@@ -25,7 +25,9 @@ pub(super) fn with_volumes(count: usize) -> Cluster {
         (clone.id, primitive.id) = (format!("{}-clone", name(number)), name(number));
         revision.configuration.services.push(clone);
         let port = first.port + u16::try_from(number).unwrap();
-        cluster.state.grants.catalog_mut().volumes.insert(name(number), Volume { port, ..first.clone() });
+        std::sync::Arc::make_mut(&mut cluster.state.catalog)
+            .volumes
+            .insert(name(number), Volume { port, ..first.clone() });
     }
     cluster
 }

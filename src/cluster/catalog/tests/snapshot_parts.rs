@@ -5,7 +5,7 @@ use super::*;
 
 impl Cluster {
     fn presence(&self, node: &str, is_present: Option<bool>) -> PartPresence {
-        let own = self.state.catalog().disks().filter(|(it, _)| *it == node);
+        let own = self.state.catalog.disks().filter(|(it, _)| *it == node);
         own.filter_map(|(_, disk)| Some((disk.id, is_present?))).collect()
     }
 
@@ -58,7 +58,7 @@ fn part_of_a_removed_copy_stays_until_every_copy_has_the_snapshot_and_one_has_se
     assert_eq!(cluster.places(), ["abcd", "", ""]);
     cluster.check_parts("d", Some(true));
     assert_eq!(cluster.places(), ["abd", "", ""]);
-    assert!(cluster.state.catalog().tombstones.values().map(|it| &it.node).eq(["c"]));
+    assert!(cluster.state.catalog.tombstones.values().map(|it| &it.node).eq(["c"]));
 }
 
 #[test]
@@ -84,11 +84,11 @@ fn missing_part_gets_no_tombstone_and_counts_again_when_it_returns() {
     cluster.check_parts("a", Some(false));
     assert_eq!(cluster.places(), ["", "b", "ab"]);
     assert_refused(cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)), "data@s is lost");
-    assert!(cluster.state.catalog().tombstones.is_empty());
+    assert!(cluster.state.catalog.tombstones.is_empty());
 
     let mut deleted = cluster.clone();
     deleted.edit(|edit, _| delete_snapshot(edit, "data", "s")).unwrap();
-    assert_eq!(deleted.state.catalog().tombstones.len(), 3);
+    assert_eq!(deleted.state.catalog.tombstones.len(), 3);
 
     cluster.check_parts("b", Some(true));
     cluster.receive("a");

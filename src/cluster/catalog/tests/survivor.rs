@@ -25,7 +25,7 @@ fn rebuild_undoes_a_delete_and_neither_uses_nor_deletes_the_disk_of_a_former_mem
     cluster.start("a");
     cluster.admit("b");
     assert_eq!((cluster.in_sync("data"), &cluster.volume("data").copies["a"]), (vec!["a"], &before["a"]));
-    assert!(cluster.state.catalog().disks().all(|(_, disk)| disk.id != before["b"].disk.id));
+    assert!(cluster.state.catalog.disks().all(|(_, disk)| disk.id != before["b"].disk.id));
     assert!(cluster.volume("data").operation.is_none() && cluster.grant("data", "a"));
 }
 
@@ -63,7 +63,7 @@ fn kept_disk_that_missed_writes_before_the_delete_is_behind() {
     cluster.as_holder("data", |claim| GrantEntry::Release { claim, is_unfit: false });
     cluster.edit(|edit, _| plan_delete(edit, "data", true)).unwrap();
     cluster.settle("data");
-    assert!(cluster.state.catalog().volumes.is_empty());
+    assert!(cluster.state.catalog.volumes.is_empty());
     assert_eq!(descriptions.map(|it| it.is_behind_deleted_volume(&cluster.state)), [false, true]);
 }
 
@@ -105,7 +105,7 @@ fn larger_disk_grows_a_rebuilt_volume_or_is_set_aside_after_a_force() {
         }
         join_b(&mut cluster, Some(disk.clone()), Vec::new());
         let (volume, is_listed) =
-            (cluster.volume("data"), cluster.state.catalog().disks().any(|(_, it)| it.id == disk.id));
+            (cluster.volume("data"), cluster.state.catalog.disks().any(|(_, it)| it.id == disk.id));
         assert_eq!((volume.size, is_listed), if is_forced { (8 * MIB, false) } else { (16 * MIB, true) });
         assert_eq!((volume.is_unprepared("a"), volume.failure.is_some()), (!is_forced, is_forced));
     }
@@ -122,7 +122,7 @@ fn disks_of_a_rollback_that_the_log_has_missed_are_set_aside() {
         let [old, new] = [&cluster, &later].map(|it| returning(&later, it.volume("data").copies["b"].disk.id, 8 * MIB));
         rebuild(&mut cluster, "c");
         join_b(&mut cluster, has_old_disk.then(|| old.clone()), vec![new.clone()]);
-        assert!(cluster.state.catalog().disks().all(|(_, it)| ![old.id, new.id].contains(&it.id)));
+        assert!(cluster.state.catalog.disks().all(|(_, it)| ![old.id, new.id].contains(&it.id)));
         assert!(cluster.volume("data").failure.as_ref().unwrap().reason.contains(&format!("--disk {}", new.id)));
         let import = Some(format!("volume import NAME --disk {}    (on b)", new.id));
         assert_eq!(newer_disk_command(&cluster.state, "data", "b").unwrap().to_next(), import);
@@ -148,5 +148,5 @@ fn rollback_deletes_no_disk_while_none_is_known_to_be_in_sync() {
     while cluster.volume("data").operation.is_some() {
         assert!(cluster.step("data"));
     }
-    assert!(cluster.state.catalog().tombstones.is_empty() && cluster.in_sync("data") == ["a", "b"]);
+    assert!(cluster.state.catalog.tombstones.is_empty() && cluster.in_sync("data") == ["a", "b"]);
 }

@@ -103,7 +103,7 @@ fn disk_that_has_missed_a_rollback_is_taken_back_only_without_a_good_copy() {
     cluster.commit_edit(|edit| take_back(edit, "data", "b", &old, 0).unwrap());
     let copy = cluster.volume("data").copies["b"].clone();
     assert!(copy.disk == old && copy.backlog.old_data.is_none());
-    assert!(!cluster.state.catalog().tombstones.contains_key(&old.id) && is_removal_deferred(&cluster.state, &newer));
+    assert!(!cluster.state.catalog.tombstones.contains_key(&old.id) && is_removal_deferred(&cluster.state, &newer));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn disks_that_a_rollback_does_not_save_wait_for_its_snapshot() {
     cluster.start("b");
     let step = due_steps(&cluster.state, "b", "data").pop().unwrap();
     cluster.record("b", "data", &step, &StepResult::Done);
-    assert_eq!(spare_disks(cluster.state.catalog(), &cluster.volume("data").snapshots["before-rollback-1"]).len(), 3);
+    assert_eq!(spare_disks(&cluster.state.catalog, &cluster.volume("data").snapshots["before-rollback-1"]).len(), 3);
     assert!(matches!(successor_of(&cluster.state, &old), Some(Successor::Snapshots { .. })));
     cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-rollback-1")).unwrap();
     assert!(successor_of(&cluster.state, &old).is_none());

@@ -32,7 +32,7 @@ fn transaction_applies_once_and_leaves_no_trace_of_its_carrier() {
         let applied = cluster.state.clone();
         assert!(!can_apply(&applied, &entry) && !cluster.apply(&entry));
         assert_eq!(cluster.state, applied);
-        assert!(applied.catalog().has_applied(cluster.edits) && applied.catalog().pools.contains_key("fast"));
+        assert!(applied.catalog.has_applied(cluster.edits) && applied.catalog.pools.contains_key("fast"));
         let json = serde_json::to_string(&applied).unwrap();
         assert!(!json.contains("#catalog"), "{json}");
         assert_eq!(serde_json::from_str::<ClusterState>(&json).unwrap(), applied);
@@ -66,13 +66,13 @@ fn transaction_is_void_as_a_whole_if_anything_that_it_changes_has_changed() {
 #[test]
 fn only_changes_of_placement_interrupt_the_scheduler() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    let before = cluster.state.catalog().placement_version;
+    let before = cluster.state.catalog.placement_version;
     cluster.add_snapshot("data", "s", &["a", "b"]);
     cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
     cluster.step("data");
-    assert_eq!(cluster.state.catalog().placement_version, before);
+    assert_eq!(cluster.state.catalog.placement_version, before);
     cluster.step("data");
-    assert_eq!(cluster.state.catalog().placement_version, before + 1);
+    assert_eq!(cluster.state.catalog.placement_version, before + 1);
 }
 
 #[test]
@@ -121,7 +121,8 @@ fn entry_has_only_the_changed_resources() {
 /// The samples have every field and every variant of catalog level 3.
 #[test]
 fn transactions_and_stored_records_of_level_3_keep_every_field() {
-    type Sample = (crate::state::catalog::transaction::Transaction, crate::grants::GrantLedger);
+    type Sample =
+        (crate::state::catalog::transaction::Transaction, crate::state::stored::snapshot::StoredGrants<'static>);
     samples::assert_samples_survive::<Sample>("members/catalog");
 }
 

@@ -60,7 +60,7 @@ fn client_that_arrives_after_the_check_undoes_an_unforced_delete_or_rollback() {
     for mut cluster in planned(false) {
         add_client(&mut cluster);
         cluster.settle("data");
-        let volume = cluster.state.catalog().volumes.get("data");
+        let volume = cluster.state.catalog.volumes.get("data");
         assert!(volume.is_none_or(|it| it.clients.is_empty() && it.contents_id.is_some()), "{volume:?}");
     }
 }

@@ -79,7 +79,7 @@ impl Fixture {
         let claim = |version| grants::HolderClaim { epoch: 1, incarnation: earlier, version };
         let mut state = ClusterState::default();
         let apply = |state: &mut ClusterState, entry, start| {
-            state.grants.apply(LEADER, "data", &entry, |_| Some(start)).unwrap();
+            state.grants.apply(LEADER, "data", &entry, state.level, |_| Some(start)).unwrap();
         };
         let (lost, found, generations) = (BTreeSet::new(), [(0, 2)].into(), [(0, 4)].into());
         let force = grants::GrantEntry::Force {

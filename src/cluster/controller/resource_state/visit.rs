@@ -131,6 +131,7 @@ mod tests {
         for change in [seed, GrantChange::SetCopies { set: sample.copies().set.clone() }] {
             sample.state.grants.change(name, &change, |_| None);
         }
+        sample.state.changes.record(crate::state::changes::ChangedKey::Grant(name.into()));
         controller.resource_states.entry(name.into()).or_default().multi_copy.on_start();
         controller.on_resource_up(name);
         controller.on_copy_report(name, Default::default());

@@ -59,7 +59,7 @@ pub(super) fn outcome(
     let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
     let mut left: Vec<&str> = record.counted.keys().map(String::as_str).collect();
     left.retain(|node| partitions.has_good_disk(node) && partitions.is_quorate(node));
-    if let Some(volume) = state.catalog().volumes.get(resource) {
+    if let Some(volume) = state.catalog.volumes.get(resource) {
         let holding = Holding::of_volume(state, resource, volume);
         left.retain(|node| holding.without(|other| other != *node).survival() != Survival::Lost);
     }

@@ -359,7 +359,7 @@ fn of_link(
 
 fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &StorageProblem) -> Option<Finding> {
     // Users know a volume of the catalog by its name, and one of a `.res` resource by its number.
-    let is_in_catalog = state.catalog().volumes.contains_key(resource);
+    let is_in_catalog = state.catalog.volumes.contains_key(resource);
     let label = |number: &dyn fmt::Display| if is_in_catalog { resource.to_owned() } else { number.to_string() };
     let why = why_on(resource, node);
     let unusable = "this copy cannot take over";
@@ -389,7 +389,7 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
             resource,
             format!("the copy on {node} would be lost in a crash: {reason}"),
             "only the daemon's open file has the data; move that file back, or replace the disk, as the cluster does by itself on a Secondary",
-            match state.catalog().volumes.get(resource).map(|volume| volume.copies.len()) {
+            match state.catalog.volumes.get(resource).map(|volume| volume.copies.len()) {
                 Some(1) => StorageAction::AddCopy { volume: resource.into(), node: "NODE".into(), is_asynchronous: false }.into(),
                 Some(_) => StorageAction::ReplaceDisk { volume: resource.into(), node: node.into() }.into(),
                 None => why,

@@ -15,7 +15,7 @@ pub(super) fn link_failed_copies(state: &ClusterState, overview: &Overview, warn
     let failed: BTreeSet<(&str, &String)> =
         overview.failures.iter().map(|it| (it.service.as_str(), &it.node)).collect();
     for warning in warnings.iter_mut().filter(|it| CONSEQUENCES.contains(&it.code)) {
-        let Some(volume) = state.catalog().volumes.get(&warning.subject) else { continue };
+        let Some(volume) = state.catalog.volumes.get(&warning.subject) else { continue };
         let copies = volume.copies.iter().filter(|(node, _)| failed.contains(&(warning.subject.as_str(), *node)));
         let pools = copies.map(|(node, copy)| Some((copy.disk.pool.clone()?, node.clone())));
         warning.pools = pools.collect::<Option<_>>().unwrap_or_default();

@@ -10,7 +10,7 @@ use shimai_model::shell;
 /// One warning for each volume whose restore has not finished.
 #[must_use]
 pub fn of_restores(state: &ClusterState) -> Vec<Finding> {
-    state.catalog().volumes.iter().filter_map(|(name, volume)| of_volume(state, name, volume)).collect()
+    state.catalog.volumes.iter().filter_map(|(name, volume)| of_volume(state, name, volume)).collect()
 }
 
 fn of_volume(state: &ClusterState, name: &str, volume: &Volume) -> Option<Finding> {

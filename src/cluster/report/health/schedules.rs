@@ -13,11 +13,11 @@ const RUN_SECONDS_MIN: u64 = 60;
 #[must_use]
 pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (name, volume) in &state.catalog().volumes {
+    for (name, volume) in &state.catalog.volumes {
         let mut lacks_backups = false;
         for (id, schedule) in volume.all_schedules() {
             let (job, is_served) = (id.to_string(), |volume: &str| holder(state, volume).is_some());
-            let is_stopped = |volume: &str| state.catalog().volumes.contains_key(volume) && !is_served(volume);
+            let is_stopped = |volume: &str| state.catalog.volumes.contains_key(volume) && !is_served(volume);
             let own =
                 || of_schedule(name, &job, schedule, claimed_by(state, schedule), now).filter(|_| is_served(name));
             let is_waiting = id.job == JobKind::Backup && !is_served(name) && !volume.has_only_snapshots;

@@ -6,7 +6,7 @@ use crate::state::ClusterState;
 use shimai_model::advice::{Advice, StorageAction};
 
 pub(super) fn warnings(state: &ClusterState) -> impl Iterator<Item = Finding> {
-    state.catalog().volumes.iter().flat_map(move |(volume, record)| {
+    state.catalog.volumes.iter().flat_map(move |(volume, record)| {
         record.snapshots.iter().filter_map(move |(name, snapshot)| of_snapshot(state, volume, record, name, snapshot))
     })
 }

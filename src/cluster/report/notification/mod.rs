@@ -127,7 +127,7 @@ impl Notifier {
         let mut due = Vec::new();
         for (alert, recipient) in enabled_recipients(state) {
             let known = self.recipients.entry(recipient.id.clone()).or_insert_with(|| RecipientState::new(recipient));
-            let mut reported = state.catalog().reported.get(&recipient.id).cloned().unwrap_or_default();
+            let mut reported = state.catalog.reported.get(&recipient.id).cloned().unwrap_or_default();
             known.unrecorded.iter().for_each(|changes| changes.apply(&mut reported));
             known.update_pending(now, &problems, &reported);
             if let Some(changes) = known.due_changes(now, &problems, &reported) {

@@ -33,7 +33,7 @@ impl Sender {
     fn commit(state: &mut ClusterState, change: impl FnOnce(&mut Edit<'_>)) {
         let mut edit = Edit::new(state, Timestamp(0), 0);
         change(&mut edit);
-        if let Some(entry) = edit.into_entry(state.catalog().version, "a") {
+        if let Some(entry) = edit.into_entry(state.catalog.version, "a") {
             state.apply(LeaderId::default(), &entry).unwrap();
         }
     }
@@ -115,7 +115,7 @@ fn message_has_the_problem_its_meaning_its_effects_and_the_command() {
     assert_eq!((message.summary.as_str(), message.text.as_str()), (LOST, expected));
     let [end] = &sender.run(600, &[])[..] else { panic!() };
     assert_eq!(end.text, "Ended: b: it is unreachable\n\nHealth: OK\nReported by a of cluster lab at noon.\n");
-    assert!(sender.state.catalog().reported.is_empty());
+    assert!(sender.state.catalog.reported.is_empty());
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn storm_is_one_short_message_and_so_is_its_end() {
     }
     let [message] = &sender.run(600, &storm)[..] else { panic!() };
     assert!(message.text.lines().count() < 50 && message.text.contains("all warnings (1000)"), "{}", message.text);
-    assert_eq!(sender.state.catalog().reported["ops-recipient"].len(), PROBLEMS_PER_CODE_MAX);
+    assert_eq!(sender.state.catalog.reported["ops-recipient"].len(), PROBLEMS_PER_CODE_MAX);
     sender.check(15, &[storm, vec![lost()]].concat(), &[LOST]);
     assert_eq!(sender.run(600, &[]).len(), 1);
 }
@@ -251,7 +251,7 @@ fn only_a_new_recipient_gets_the_open_problems_and_a_disabled_one_gets_nothing()
     sender.configure("alert update ops meta enabled=false");
     sender.check(60, &[], &[]);
     sender.configure("alert remove ops");
-    assert!(sender.state.catalog().reported.is_empty());
+    assert!(sender.state.catalog.reported.is_empty());
 }
 
 #[test]

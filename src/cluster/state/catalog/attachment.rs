@@ -126,7 +126,7 @@ pub struct DetachRequest {
 /// The attachment of a volume, if it has one.
 #[must_use]
 pub fn attachment<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a Attachment> {
-    state.catalog().volumes.get(volume)?.attachment.as_ref()
+    state.catalog.volumes.get(volume)?.attachment.as_ref()
 }
 
 /// The attachment of a volume, if it needs the Primary role on its node.
@@ -151,8 +151,8 @@ pub(in crate::state) fn end_at_foreign_grant(state: &mut ClusterState, name: &st
     if pinning_attachment(state, name).is_none_or(|it| it.node == grantee) || Mutant::AttachmentOutlivesGrant.active() {
         return;
     }
-    state.grants.changes.record(ChangedKey::Volume(name.to_owned()));
-    let catalog = state.grants.catalog_mut();
+    state.changes.record(ChangedKey::Volume(name.to_owned()));
+    let catalog = state.catalog_mut();
     // A transaction that was proposed before this grant would restore the attachment, or record a device that has failed.
     catalog.version += u64::from(!Mutant::LateEntryRestoresAttachment.active());
     let Some(volume) = catalog.volumes.get_mut(name) else { return };
@@ -163,14 +163,14 @@ pub(in crate::state) fn end_at_foreign_grant(state: &mut ClusterState, name: &st
 
 /// Ends the migratable attachments of a volume at a grant that may give up flushed writes. Their users must not continue on older data.
 pub(in crate::state) fn end_at_lossy_grant(state: &mut ClusterState, name: &str, grantee: &str, is_forced: bool) {
-    let volume = state.catalog().volumes.get(name).filter(|it| is_forced || it.has_asynchronous_protocol());
+    let volume = state.catalog.volumes.get(name).filter(|it| is_forced || it.has_asynchronous_protocol());
     let migratable = volume
         .into_iter()
         .flat_map(Volume::attachments)
         .filter(|it| it.forwarding.is_some() && it.snapshot().is_none());
     for id in migratable.map(|it| it.id).collect::<Vec<_>>() {
-        state.grants.changes.record(ChangedKey::Volume(name.to_owned()));
-        let catalog = state.grants.catalog_mut();
+        state.changes.record(ChangedKey::Volume(name.to_owned()));
+        let catalog = state.catalog_mut();
         catalog.version += 1;
         if let Some(ended) = catalog.volumes.get_mut(name).and_then(|volume| volume.take_attachment(id)) {
             record_loss(
@@ -184,7 +184,7 @@ pub(in crate::state) fn end_at_lossy_grant(state: &mut ClusterState, name: &str,
 }
 
 fn record_loss(state: &mut ClusterState, name: &str, ended: Attachment, reason: &str) {
-    if let Some(volume) = state.grants.catalog_mut().volumes.get_mut(name) {
+    if let Some(volume) = state.catalog_mut().volumes.get_mut(name) {
         let (node, since) = (ended.node.clone(), ended.since);
         volume.record_lost_attachment(ended, reason);
         // A grant has no time. The event that has caused it is normally the latest.

@@ -117,7 +117,7 @@ pub fn has_lost_address(state: &ClusterState, node: &str) -> bool {
 
 /// The record of a node, less what its return or its replacement has ended. The leader stores that a moment later.
 pub(crate) fn current_record(state: &ClusterState, node: &str) -> MemberRecord {
-    let mut record = state.catalog().members.get(node).cloned().unwrap_or_default();
+    let mut record = state.catalog.members.get(node).cloned().unwrap_or_default();
     if let Some(member) = state.members.get(node).filter(|member| member.number != record.member) {
         (record.member, record.absence, record.offline_since) = (member.number, None, None);
     }
@@ -135,6 +135,6 @@ pub(crate) fn current_record(state: &ClusterState, node: &str) -> MemberRecord {
 /// The requests that wait for an evacuation, each after its node.
 pub fn running_evacuations(state: &ClusterState) -> impl Iterator<Item = (&str, &RequestRecord)> {
     let running =
-        state.catalog().requests.iter().filter(|it| it.ended.is_none() && matches!(it.goal, Goal::Evacuated { .. }));
+        state.catalog.requests.iter().filter(|it| it.ended.is_none() && matches!(it.goal, Goal::Evacuated { .. }));
     running.filter_map(|record| Some((record.object.as_deref()?, record)))
 }

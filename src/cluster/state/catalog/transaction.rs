@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::kept_services::KeptServices;
 use super::members::MemberRecord;
 use super::reported::ReportedProblem;
-use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
+use super::{DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::changes::ChangedKey;
 use crate::state::storage::StorageEvent;
 use crate::state::timeouts::Timeouts;
@@ -117,10 +117,10 @@ pub struct Transaction {
     /// The changed problems that health alerts have sent, by recipient. `None` removes a recipient.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) reported: BTreeMap<String, Option<Vec<ReportedProblem>>>,
-    /// The new value of [`Catalog::stopped_daemons`].
+    /// The new value of [`Catalog::stopped_daemons`](super::Catalog::stopped_daemons).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stopped_daemons: Option<BTreeMap<String, Incarnation>>,
-    /// The new value of [`Catalog::gone_volumes`].
+    /// The new value of [`Catalog::gone_volumes`](super::Catalog::gone_volumes).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gone_volumes: Option<Vec<u64>>,
     /// The resources that the entry's configuration leaves out.
@@ -165,17 +165,18 @@ impl Transaction {
     pub(crate) fn fits(&self, state: &ClusterState) -> bool {
         let is_current =
             |(resource, version, _): &(String, u64, GrantChange)| *version == grant_version(state, resource);
-        self.base == state.catalog().version
+        self.base == state.catalog.version
             && self.grants.iter().all(is_current)
             && self.reviewed.is_none_or(|reviewed| reviewed == ReviewedState::of(state))
     }
 
-    /// The keys that the transaction will change in `state`, except those of the grant records.
+    /// The keys that the transaction will change in `state`.
     fn changed_keys(&self, state: &ClusterState) -> BTreeSet<ChangedKey> {
         let ids = self.removed_tombstones.iter().chain(self.added_tombstones.iter().map(|it| &it.disk.id));
-        let tombstones = ids.filter_map(|id| state.catalog().tombstones.get(id)).chain(&self.added_tombstones);
+        let tombstones = ids.filter_map(|id| state.catalog.tombstones.get(id)).chain(&self.added_tombstones);
         let volumes = self.volumes.keys().chain(tombstones.map(|it| &it.disk.volume));
         let mut keys: BTreeSet<_> = volumes.cloned().map(ChangedKey::Volume).collect();
+        keys.extend(self.grants.iter().map(|(resource, ..)| ChangedKey::Grant(resource.clone())));
         keys.extend(self.pools.keys().cloned().map(ChangedKey::Pool));
         keys.extend(self.members.keys().chain(&self.leaving).cloned().map(ChangedKey::Node));
         if self.voting.is_some() || self.stopped_daemons.is_some() || self.level.max(1) > state.required_level() {
@@ -186,7 +187,7 @@ impl Transaction {
 
     /// Applies a transaction that [`fits`](Self::fits).
     pub(crate) fn apply(&self, state: &mut ClusterState) {
-        self.changed_keys(state).into_iter().for_each(|key| state.grants.changes.record(key));
+        self.changed_keys(state).into_iter().for_each(|key| state.changes.record(key));
         for (resource, _, change) in &self.grants {
             let members = &state.members;
             state.grants.change(resource, change, |node| members.get(node)?.incarnation);
@@ -194,9 +195,9 @@ impl Transaction {
         state.leaving.extend(self.leaving.clone());
         self.voting.iter().for_each(|change| change.apply(state));
         self.timeouts.into_iter().for_each(|value| state.change_timeouts(value));
-        state.grants.raise_level(self.level);
+        state.level = state.level.max(self.level);
         self.events.iter().for_each(|event| state.timeline.add_storage(event));
-        let catalog: &mut Catalog = state.grants.catalog_mut();
+        let catalog = state.catalog_mut();
         catalog.version += 1;
         catalog.placement_version += u64::from(self.changes_placement);
         catalog.next_slot = self.next_slot;

@@ -7,16 +7,13 @@
 //! member it never becomes empty, unless the resource was never served.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::copies::{CopyEntry, CopyRecord};
 use super::removed::RemovedRecords;
-use crate::state::catalog::transaction::is_zero;
-use crate::state::catalog::{Catalog, GrantChange};
-use crate::state::changes::{ChangeJournal, ChangedKey};
+use crate::state::catalog::{GrantChange, SAFETY_LEVEL};
 use crate::state::{Incarnation, LeaderId};
 use shimai_model::copies::CopySet;
 use shimai_model::ids::DiskVersion;
@@ -457,33 +454,17 @@ pub(super) fn check_latest(
 }
 
 /// The grant records of all resources.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GrantLedger {
-    records: BTreeMap<String, Record>,
-    /// The catalog of pools and volumes. It is stored here because the released `ClusterState` cannot gain a field. The copies of the
-    /// state that readers get share it.
-    #[serde(default, skip_serializing_if = "is_unused")]
-    catalog: Arc<Catalog>,
+    pub(in crate::state) records: BTreeMap<String, Record>,
     /// The additional records of the multi-copy resources. Each of them also has a record in `records`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    copies: BTreeMap<String, CopyRecord>,
-    /// The highest catalog level that a transaction has asked for; 0 if none has.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    level: u32,
-    #[serde(default, skip_serializing_if = "RemovedRecords::is_empty")]
-    removed: RemovedRecords,
-    /// The changed keys of the whole state. They are here for the same reason as the catalog.
-    #[serde(skip)]
-    pub(in crate::state) changes: ChangeJournal,
-}
-
-fn is_unused(catalog: &Catalog) -> bool {
-    catalog.version == 0
+    pub(in crate::state) copies: BTreeMap<String, CopyRecord>,
+    pub(in crate::state) removed: RemovedRecords,
 }
 
 impl GrantLedger {
-    /// Validates an entry and applies it. `by` is the leader that wrote it, and `latest` returns a node's latest
-    /// incarnation.
+    /// Validates an entry and applies it. `by` is the leader that wrote it, `level` is the cluster's catalog level, and `latest`
+    /// returns a node's latest incarnation.
     ///
     /// # Errors
     /// If a precondition of the entry fails. The record is then unchanged.
@@ -492,15 +473,9 @@ impl GrantLedger {
         by: LeaderId,
         resource: &str,
         entry: &GrantEntry,
+        level: u32,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
-        // A node that was only cut off may still run the volume, on a disk that is too small or about to be deleted.
-        if let GrantEntry::Count { replica: grantee, .. } | GrantEntry::Force { grantee, .. } = entry
-            && self.catalog.volumes.get(resource).is_some_and(|volume| volume.is_unprepared(&grantee.node))
-            && !Mutant::CountUnpreparedCopy.active()
-        {
-            return Err(GrantRefusal::Unfit(grantee.node.clone()));
-        }
         let (known, new) = (self.records.get(resource), self.removed.new_record());
         // The first forced grant of a resource expects version 0.
         let next_version = known.unwrap_or(&new).version + 1;
@@ -509,7 +484,7 @@ impl GrantLedger {
             Some(copies) => {
                 let mut changed = copies.clone();
                 changed.apply_grant_entry(&mut record, by, entry, &latest)?;
-                if self.level >= crate::state::catalog::SAFETY_LEVEL {
+                if level >= SAFETY_LEVEL {
                     changed.note_holder(&record);
                 }
                 *copies = changed;
@@ -520,7 +495,6 @@ impl GrantLedger {
             record.version = next_version;
         }
         self.records.insert(resource.to_owned(), record);
-        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         Ok(())
     }
 
@@ -530,7 +504,6 @@ impl GrantLedger {
         let (record, copies) = records.ok_or(GrantRefusal::NotHolder)?;
         copies.apply_copy_entry(record, entry)?;
         record.version += 1;
-        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         Ok(())
     }
 
@@ -541,7 +514,6 @@ impl GrantLedger {
         change: &GrantChange,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) {
-        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         if *change == GrantChange::Remove {
             self.copies.remove(resource);
             return self.records.remove(resource).iter().for_each(|record| self.removed.add(record));
@@ -600,27 +572,10 @@ impl GrantLedger {
         }
     }
 
-    /// The catalog level that every member needs, as far as transactions have asked for one.
-    pub(crate) fn level(&self) -> u32 {
-        self.level
-    }
-
-    pub(crate) fn raise_level(&mut self, level: u32) {
-        self.level = self.level.max(level);
-    }
-
-    /// Gives the ledger the level of an old log.
+    /// A ledger with one record.
     #[cfg(test)]
-    pub(crate) fn set_level(&mut self, level: u32) {
-        self.level = level;
-    }
-
-    pub(crate) fn catalog(&self) -> &Catalog {
-        &self.catalog
-    }
-
-    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
-        Arc::make_mut(&mut self.catalog)
+    pub(crate) fn with_record(resource: &str, record: Record) -> Self {
+        Self { records: [(resource.to_owned(), record)].into(), ..Self::default() }
     }
 
     /// The record of a resource; `None` if it was never granted.

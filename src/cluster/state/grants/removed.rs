@@ -35,7 +35,7 @@ impl RemovedRecords {
         self.version_sum
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::state) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }

@@ -5,5 +5,6 @@
 
 mod entry;
 pub(super) mod event;
+pub(crate) mod snapshot;
 
 pub use entry::{StoredEntry, UndecodableEntry, is_command_attribute};

@@ -82,7 +82,7 @@ impl ClusterState {
     /// False only if the volume is known to have had nothing on the node.
     fn may_host(&self, events: &[&TimelineEvent], subject: &str, node: &str) -> bool {
         let was_removed = |it: &&TimelineEvent| it.node == node && it.is_about(EventKind::HostRemoved, subject);
-        self.catalog().volumes.get(subject).is_none_or(|it| it.host(node).is_some()) || events.iter().any(was_removed)
+        self.catalog.volumes.get(subject).is_none_or(|it| it.host(node).is_some()) || events.iter().any(was_removed)
     }
 }
 

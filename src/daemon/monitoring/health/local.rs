@@ -62,13 +62,13 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     );
     found.extend(snapshots::healing_warnings(node, &state));
     found.extend(node.blocked_rebuilds.warnings());
-    found.extend(space::warnings(node, state.catalog()).await);
+    found.extend(space::warnings(node, &state.catalog).await);
     found.extend(pools::findings(node).await);
-    for name in state.catalog().volumes.keys() {
+    for name in state.catalog.volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
         found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem)));
     }
-    if includes_pools && storage_status::is_in_use(state.catalog()) {
+    if includes_pools && storage_status::is_in_use(&state.catalog) {
         found.extend(node.health.pools.lock().await.refresh(node).await);
     }
     found

@@ -227,7 +227,7 @@ async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<Finding>>)
         }
     };
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    let catalog_volumes = state.iter().flat_map(|state| state.catalog().volumes.keys().cloned()).collect();
+    let catalog_volumes = state.iter().flat_map(|state| state.catalog.volumes.keys().cloned()).collect();
     NodeView { catalog_volumes, ..view.with_warnings(warnings) }
 }
 

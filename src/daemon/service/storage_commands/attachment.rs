@@ -41,7 +41,7 @@ impl Run<'_> {
                 Err(error) => self.context.wait_if_transient(error, since).await?,
             }
         };
-        let (volume, mut offers) = (state.catalog().volume(name)?, NodeOffers::new());
+        let (volume, mut offers) = (state.catalog.volume(name)?, NodeOffers::new());
         if volume.attachment.is_none() {
             self.check_users(users::Action::NewWriter, request.force).await?;
         }
@@ -52,7 +52,7 @@ impl Run<'_> {
         }
         let ((), awaited) = self.begin(Goal::Attached, Some(node), |edit| plan(edit, &offers)).await?;
         let after = self.waiter.until_ended(&awaited).await?;
-        if !volume.is_multi_copy && after.catalog().volume(name)?.is_multi_copy {
+        if !volume.is_multi_copy && after.catalog.volume(name)?.is_multi_copy {
             self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
         }
         self.context.note(match self.context.has_changed() {
@@ -130,7 +130,7 @@ impl Run<'_> {
         if !self.context.has_changed() {
             self.context.note(Note::Unchanged);
         }
-        self.note_where_served(&state, state.catalog().volume(name)?).await;
+        self.note_where_served(&state, state.catalog.volume(name)?).await;
         Ok(())
     }
 }

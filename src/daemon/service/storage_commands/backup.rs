@@ -16,9 +16,9 @@ use crate::storage::{restores, users};
 
 pub(super) async fn start_backup(context: &Context, state: &ClusterState, request: &StartBackup) -> Result<(), Error> {
     let name = &request.volume;
-    state.catalog().volume(name)?;
-    let known = locations::for_writing(state.catalog(), name, &request.location)?;
-    trial::check_volume_mounts(state.catalog(), name, &known.location)?;
+    state.catalog.volume(name)?;
+    let known = locations::for_writing(&state.catalog, name, &request.location)?;
+    trial::check_volume_mounts(&state.catalog, name, &known.location)?;
     let runner = catalog::job_runner(state, name).ok_or_else(|| {
         Error::of(ErrorKind::Unavailable, format!("cannot back up {name} while it has no Primary"))
             .next(format!("why {name}"))
@@ -51,7 +51,7 @@ pub(super) async fn start_restore(
 
 fn check_new_volume(state: &ClusterState, name: &str) -> Result<(), Error> {
     catalog::check_name("volume", name)?;
-    match state.catalog().volumes.get(name) {
+    match state.catalog.volumes.get(name) {
         // A repetition continues an interrupted restore.
         Some(volume) if !volume.restore.as_ref().is_some_and(|it| it.is_new_volume) => {
             Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already; choose another name")))
@@ -66,7 +66,7 @@ async fn check_overwrite(
     name: &str,
     backup: &ListedBackup,
 ) -> Result<(), Error> {
-    state.catalog().volume(name)?;
+    state.catalog.volume(name)?;
     // A network caller can fill a volume of its own and back that up. Such data must not reach a mount, whose programs a node may run.
     if !backup.is_own {
         return Err(Error::of(

@@ -20,7 +20,7 @@ impl Run<'_> {
     /// Fails if a copy has bad blocks, or cannot be asked. Without checksums, it would serve their wrong data.
     pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), Error> {
         let (name, state) = (self.waiter.name, &self.waiter.before);
-        let volume = state.catalog().volume(name)?;
+        let volume = state.catalog.volume(name)?;
         for (node, _) in volume.copies.iter().filter(|(_, copy)| volume.has_checksums() && !copy.disk.is_unbuilt()) {
             let unknown = || {
                 let message = format!(
@@ -52,7 +52,7 @@ impl Run<'_> {
     /// Fails if the table on a `checksum-disk` does not cover `size`. Such a table keeps the size with which it was started.
     pub(super) async fn check_tables_cover(&self, size: u64) -> Result<(), Error> {
         let name = self.waiter.name;
-        let volume = self.waiter.before.catalog().volume(name)?;
+        let volume = self.waiter.before.catalog.volume(name)?;
         if size <= volume.size || !volume.has_checksums() {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl Run<'_> {
     /// Warns if a snapshot that is about to be cloned or rolled back to has blocks that no node could heal.
     pub(super) async fn warn_of_damaged_source(&self, volume: &str, snapshot: &str) {
         let state = &self.waiter.before;
-        let source = state.catalog().volumes.get(volume).filter(|it| it.has_checksums());
+        let source = state.catalog.volumes.get(volume).filter(|it| it.has_checksums());
         let Some(record) = source.and_then(|it| it.snapshots.get(snapshot)) else { return };
         for node in record.parts.keys().filter(|node| catalog::is_online(state, node)) {
             // The build has its own checks for a node that does not reply.
@@ -89,7 +89,7 @@ impl Run<'_> {
     pub(super) async fn report_default_checksums(&self) {
         let name = self.waiter.name;
         let state = self.manager.consensus().latest();
-        if !state.catalog().volumes.get(name).is_some_and(catalog::Volume::has_checksums) {
+        if !state.catalog.volumes.get(name).is_some_and(catalog::Volume::has_checksums) {
             self.context.note(Note::ChecksumsUnsupported { volume: name.into() });
         } else if !self.context.options.no_wait {
             self.until_copies_have_checksums().await;
@@ -99,7 +99,7 @@ impl Run<'_> {
     /// Waits until each running copy has its table, and reports on all copies.
     pub(super) async fn until_copies_have_checksums(&self) {
         let (name, since, state) = (self.waiter.name, Instant::now(), self.manager.consensus().latest());
-        let Some(volume) = state.catalog().volumes.get(name) else { return };
+        let Some(volume) = state.catalog.volumes.get(name) else { return };
         for node in volume.copies.keys() {
             loop {
                 let is_online = catalog::is_online(&self.manager.consensus().latest(), node);

@@ -27,7 +27,7 @@ pub(super) async fn of_volume(context: Arc<Context>, state: Arc<ClusterState>, m
         let trial = context.rehearse(&state, plan);
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         // Without the snapshot, a blank volume of the same size stands for the clone.
-        let original = state.catalog().volume(&source)?;
+        let original = state.catalog.volume(&source)?;
         request.size.get_or_insert(original.size);
         request.pool.get_or_insert_with(|| original.pool.clone());
         return volume::perform(&context, state, &Action::CreateVolume(request)).await;
@@ -48,8 +48,8 @@ async fn check_fits(context: &Context, state: &ClusterState, source: &str, reque
     if request.source.is_some() {
         return Err(Error::usage("a clone has either a snapshot or a volume as its source, not both"));
     }
-    catalog::check_unused_name(state.catalog(), &request.name)?;
-    let (original, mut new) = (state.catalog().volume(source)?, new_volume(request));
+    catalog::check_unused_name(&state.catalog, &request.name)?;
+    let (original, mut new) = (state.catalog.volume(source)?, new_volume(request));
     let pool = new.pool.get_or_insert_with(|| original.pool.clone()).clone();
     let origin = Origin::Blank { size: request.size.unwrap_or(original.size) };
     let offers = probe::offers(&context.manager().await?, state, None, |_| Some(pool.clone())).await;

@@ -224,10 +224,10 @@ impl Context {
     /// Corrects the result of a handler that has seen only a later state than the one in which its request ended.
     pub(super) fn recorded_result(&self, result: Result<(), Error>) -> Result<(), Error> {
         let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) else { return result };
-        let record = self.record().and_then(|id| state.catalog().request(id));
+        let record = self.record().and_then(|id| state.catalog.request(id));
         // The handler of a saved request may do more than its record covers.
         let Some(record) = record.filter(|it| it.goal != Goal::Saved) else { return result };
-        let is_deleted = record.volume.as_ref().is_some_and(|name| !state.catalog().volumes.contains_key(name));
+        let is_deleted = record.volume.as_ref().is_some_and(|name| !state.catalog.volumes.contains_key(name));
         match request_outcome(&state, record) {
             Some(Err(recorded)) => Err(recorded),
             Some(Ok(())) if is_deleted || record.goal == Goal::SnapshotReady => Ok(()),
@@ -308,7 +308,7 @@ impl Context {
             return Ok(change);
         }
         if let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) {
-            change.operation = record.and_then(|id| state.catalog().request(id)).map(|it| operation_view(&state, it));
+            change.operation = record.and_then(|id| state.catalog.request(id)).map(|it| operation_view(&state, it));
             add_views(&mut change, &state, action);
         }
         if change.export.is_some() {
@@ -326,7 +326,7 @@ fn add_views(change: &mut Change, state: &ClusterState, action: &Action) {
     if let Action::CreatePool(pool) = action {
         change.pools = storage_view::of(state).pools.into_iter().filter(|it| it.name == pool.name).collect();
     }
-    let find = |name: &str| state.catalog().volumes.get_key_value(name);
+    let find = |name: &str| state.catalog.volumes.get_key_value(name);
     let renamed = if let Action::RenameVolume(request) = action { find(&request.new_name) } else { None };
     let Some((name, stored)) = renamed.or_else(|| find(action.volume()?)) else { return };
     let volume = change.volume.insert(volume_view(state, name, stored));

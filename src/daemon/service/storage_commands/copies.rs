@@ -16,7 +16,7 @@ impl Run<'_> {
     /// Runs `add-copy` or `replace-copy`. For a replacement that is in progress already, it only waits.
     pub(super) async fn add_copy(&self, request: &NewCopy) -> Outcome {
         let (name, before, node) = (self.waiter.name, &self.waiter.before, &request.node);
-        let was_multi_copy = before.catalog().volume(name)?.is_multi_copy;
+        let was_multi_copy = before.catalog.volume(name)?.is_multi_copy;
         let old = request.replaces.as_deref();
         let awaited = if old.is_none_or(|old| replacement_of(before, name, old) != Some(node)) {
             self.commit_new_host(request).await?
@@ -24,7 +24,7 @@ impl Run<'_> {
             self.begin(goal_of(request), Some(node), |_| Ok(())).await?.1
         };
         let state = self.manager.consensus().latest();
-        if !was_multi_copy && state.catalog().volume(name)?.is_multi_copy {
+        if !was_multi_copy && state.catalog.volume(name)?.is_multi_copy {
             self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
         }
         super::warnings::warn_of_shared_zone(self.context, &state, name);
@@ -52,7 +52,7 @@ impl Run<'_> {
 
     async fn commit_new_host(&self, request: &NewCopy) -> Result<AwaitedRequest, Error> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let (volume, old) = (before.catalog().volume(name)?, request.replaces.as_deref());
+        let (volume, old) = (before.catalog.volume(name)?, request.replaces.as_deref());
         let mut request = request.clone();
         if let Some(address) = request.address.as_mut().filter(|address| address.port() == 0) {
             address.set_port(volume.port);
@@ -92,8 +92,8 @@ impl Run<'_> {
     /// Reports where an evacuation has moved the host `old`, and waits for what follows that as the other commands do.
     pub(super) async fn finish_move(&self, old: &str) -> Outcome {
         let (name, state) = (self.waiter.name, self.manager.consensus().latest());
-        let before = self.waiter.before.catalog().volume(name)?;
-        let Some(after) = state.catalog().volumes.get(name).filter(|it| it.id == before.id) else { return Ok(()) };
+        let before = self.waiter.before.catalog.volume(name)?;
+        let Some(after) = state.catalog.volumes.get(name).filter(|it| it.id == before.id) else { return Ok(()) };
         if after.is_multi_copy && !before.is_multi_copy {
             self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
         }
@@ -122,11 +122,11 @@ impl Run<'_> {
         if catalog::holder(before, name).is_some() {
             self.waiter.until_served().await?;
         }
-        if !before.catalog().volume(name)?.snapshots.is_empty() {
+        if !before.catalog.volume(name)?.snapshots.is_empty() {
             self.waiter.until_snapshots_have_left(node).await?;
         }
         let state = self.waiter.until_disks_are_removed().await?;
-        let (old, new) = (before.catalog().volume(name)?, state.catalog().volume(name)?);
+        let (old, new) = (before.catalog.volume(name)?, state.catalog.volume(name)?);
         if let Some(adopted) = old.copies.get(node).filter(|copy| copy.disk.pool.is_none()) {
             self.context.note(Note::DiskKept { path: adopted.disk.path.clone(), node: node.into() });
         }
@@ -146,7 +146,7 @@ impl Run<'_> {
                 node: node.into(),
             });
         }
-        let mut discarded = state.catalog().tombstones.values().filter(|it| it.node == node && it.disk.volume == name);
+        let mut discarded = state.catalog.tombstones.values().filter(|it| it.node == node && it.disk.volume == name);
         if discarded.any(|it| !catalog::is_online(&state, node) || !catalog::is_removal_deferred(&state, &it.disk)) {
             self.context.note(pending_removal(&state, name, node));
         }
@@ -159,7 +159,7 @@ impl Run<'_> {
             self.begin(Goal::SiteServes, Some(node), |edit| catalog::plan_move_site(edit, name, node)).await?;
         let state = self.waiter.until_ended(&awaited).await?;
         self.context.note(Note::SiteMoved { volume: name.into(), node: node.into() });
-        self.note_where_served(&state, state.catalog().volume(name)?).await;
+        self.note_where_served(&state, state.catalog.volume(name)?).await;
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl Run<'_> {
             probe::check_memory_for_conversion(&self.manager, &self.waiter.before, self.waiter.name).await?;
         }
         let name = self.waiter.name;
-        if self.waiter.before.catalog().volume(name)?.is_multi_copy != is_multi_copy {
+        if self.waiter.before.catalog.volume(name)?.is_multi_copy != is_multi_copy {
             self.context.review_change_of_rules(&self.waiter.before, name).await?;
         }
         let plan = |edit: &mut Edit<'_>| {
@@ -197,7 +197,7 @@ impl Run<'_> {
     /// Reports where the copies of a multi-copy volume are now.
     fn note_copies(&self) {
         let (name, state) = (self.waiter.name, self.manager.consensus().latest());
-        if let Some(volume) = state.catalog().volumes.get(name).filter(|volume| volume.is_multi_copy) {
+        if let Some(volume) = state.catalog.volumes.get(name).filter(|volume| volume.is_multi_copy) {
             self.context.note(Note::Copies { volume: name.into(), nodes: volume.copies.keys().cloned().collect() });
         }
     }

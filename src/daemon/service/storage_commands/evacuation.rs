@@ -83,7 +83,7 @@ pub(super) async fn evacuate(context: &Context, before: Arc<ClusterState>, old: 
 
 /// Warns of what the moves of the copies on `old` to `places` would do to programs and files.
 async fn review_moves(context: &Context, before: &ClusterState, old: &str, places: &BTreeSet<Place>) -> Outcome {
-    for (name, _) in before.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(old)) {
+    for (name, _) in before.catalog.volumes.iter().filter(|(_, volume)| volume.copies.contains_key(old)) {
         context.review_new_host(before, name, Some(old)).await?;
     }
     context.inspect_places(places).await
@@ -123,7 +123,7 @@ async fn finish(context: &Context, before: Arc<ClusterState>, old: &str) -> Outc
             .until_evacuated(id)
             .await?;
     }
-    for (name, volume) in &before.catalog().volumes {
+    for (name, volume) in &before.catalog.volumes {
         if volume.host(old).is_some() {
             Run::new(context, name, Arc::clone(&before)).await?.finish_move(old).await?;
         }
@@ -137,7 +137,7 @@ async fn finish(context: &Context, before: Arc<ClusterState>, old: &str) -> Outc
 /// The resources from `.res` files that the cluster runs, and that have `node` as a host.
 fn file_resources_on(state: &ClusterState, node: &str) -> impl Iterator<Item = String> {
     let resources = state.configuration().into_iter().flat_map(|it| effective::granted_volumes(it).into_values());
-    resources.filter(|name| !state.catalog().volumes.contains_key(name)).filter(move |name| {
+    resources.filter(|name| !state.catalog.volumes.contains_key(name)).filter(move |name| {
         catalog::copy_set(state, name).is_some_and(|set| set.hosts.contains_key(node))
             || catalog::is_in_sync(state, name, node)
             || StorageReport::stored(&state.status, node, name).is_some_and(|report| report.condition.is_up)

@@ -34,7 +34,7 @@ pub(super) async fn export(context: &Context, state: &ClusterState, request: &Ex
     };
     // A writer that the catalog knows is a better explanation than its connections.
     let (_, planned) = context.rehearse(state, plan)?;
-    let before = state.catalog().volume(&name)?;
+    let before = state.catalog.volume(&name)?;
     if !planned.is_read_only && !before.allows_network_writes && before.writable_exports().next().is_none() {
         users::check_only_export_clients(&context.node, &name, before).await?;
     } else if !before.allows_network_writes && before.exports.is_empty() {
@@ -49,9 +49,9 @@ pub(super) async fn export(context: &Context, state: &ClusterState, request: &Ex
     });
     let manager = context.manager().await?;
     let state = until_applied(context, &manager, &name).await?;
-    let volume = state.catalog().volume(&name)?;
+    let volume = state.catalog.volume(&name)?;
     for (host, _) in volume.hosts().filter(|(host, _)| !context.options.no_wait && catalog::is_online(&state, host)) {
-        let ExportState { problem, writers, .. } = ask(&manager, host, &name, state.catalog().version).await;
+        let ExportState { problem, writers, .. } = ask(&manager, host, &name, state.catalog.version).await;
         problem.into_iter().for_each(|problem| context.warn(Warning::ExportPortClosed { problem }));
         if writers > 1 && !saved.is_shared && !saved.is_read_only {
             context.warn(Warning::SeveralWriters { volume: name.clone(), count: writers });
@@ -80,8 +80,8 @@ pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Res
         if is_fenced(&before, &state, name, &client) == Some(true) {
             context.note(Note::ExportNameRevoked { volume: name.clone(), client: client.clone() });
         }
-        let has_export = state.catalog().volumes.values().any(|volume| volume.exports.contains_key(&client));
-        if !has_export && state.catalog().known_clients().contains_key(&client) {
+        let has_export = state.catalog.volumes.values().any(|volume| volume.exports.contains_key(&client));
+        if !has_export && state.catalog.known_clients().contains_key(&client) {
             context.note(Note::ClientKept { client });
         }
     }
@@ -93,7 +93,7 @@ pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Res
 
 /// Whether the export names that a client could use `before` are no longer valid.
 fn is_fenced(before: &ClusterState, after: &ClusterState, name: &str, client: &str) -> Option<bool> {
-    let (old, new) = (before.catalog().volumes.get(name)?, after.catalog().volumes.get(name)?);
+    let (old, new) = (before.catalog.volumes.get(name)?, after.catalog.volumes.get(name)?);
     Some(!new.valid_serials(old.exports.get(client)?).contains(&old.export_serial()))
 }
 
@@ -120,7 +120,7 @@ async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Resu
         return Ok(committed);
     };
     loop {
-        let is_applied = ask(manager, node, name, committed.catalog().version).await.is_applied;
+        let is_applied = ask(manager, node, name, committed.catalog.version).await.is_applied;
         let (state, is_late) = (manager.consensus().latest(), Instant::now() >= deadline);
         if is_applied || catalog::holder(&state, name) != Some(node) || is_late && !catalog::is_online(&state, node) {
             return Ok(state);

@@ -23,7 +23,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 impl Run<'_> {
     pub(super) async fn import(&self, request: &ImportVolume) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        catalog::check_unused_name(before.catalog(), name)?;
+        catalog::check_unused_name(&before.catalog, name)?;
         let (mut found, condition) = self.find_disks(request).await?;
         let (disk, size) = (found.disk.clone(), found.settings.size);
         let warning = match risk(condition, &disk.path) {
@@ -54,7 +54,7 @@ impl Run<'_> {
         drop(guard);
 
         let state = self.waiter.until_ended(&awaited).await?;
-        let volume = state.catalog().volume(name)?;
+        let volume = state.catalog.volume(name)?;
         self.context.note(Note::Imported {
             volume: name.into(),
             path: found.disk.path,

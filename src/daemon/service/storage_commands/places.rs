@@ -31,7 +31,7 @@ pub(super) enum Place {
 
 /// The places that `edit` adds to the volumes.
 pub(super) fn added_by(edit: &Edit<'_>) -> BTreeSet<Place> {
-    let before: &Catalog = edit.state.catalog();
+    let before: &Catalog = &edit.state.catalog;
     let mut added = BTreeSet::new();
     for (name, volume) in &edit.catalog.volumes {
         let old = before.volumes.get(name);
@@ -98,7 +98,7 @@ impl Place {
         match self.clone() {
             Self::Pool { node, .. } | Self::MountPoint { node, .. } if !catalog::is_online(&state, &node) => Vec::new(),
             Self::Pool { pool, node } => {
-                let Some(kind) = state.catalog().pool_kind(&pool) else { return Vec::new() };
+                let Some(kind) = state.catalog.pool_kind(&pool) else { return Vec::new() };
                 pools::harms(manager, &pool, kind, &node).await
             }
             Self::MountPoint { volume, directory, node, source } => {

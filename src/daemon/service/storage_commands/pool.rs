@@ -16,7 +16,7 @@ use crate::storage::pools::{self, SetupAction, SetupRequest, SetupState};
 pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), Error> {
     let (manager, name, kind) = (context.manager().await?, &request.name, stored_pool_kind(request.kind));
     let (state, mut nodes) = (manager.consensus().latest(), request.nodes);
-    if let Some(pool) = state.catalog().pools.get(name).filter(|_| context.options.if_not_exists) {
+    if let Some(pool) = state.catalog.pools.get(name).filter(|_| context.options.if_not_exists) {
         // A node that has the pool may be offline.
         let wanted =
             if nodes.is_empty() && pool.nodes.is_empty() { catalog::pool_nodes(&state, pool) } else { nodes.clone() };

@@ -41,7 +41,7 @@ impl Run<'_> {
         }
         let places = moved.iter().map(|node| Place::Pool { pool: pool.into(), node: (*node).into() }).collect();
         context.inspect_places(&places).await?;
-        let volume = before.catalog().volume(name)?;
+        let volume = before.catalog.volume(name)?;
         let has_work = volume.pool != pool || !moved.is_empty();
         self.begin(if moved.is_empty() { Goal::Saved } else { Goal::InPool }, Some(pool), plan).await?;
         crash_point("command:planned");
@@ -58,7 +58,7 @@ impl Run<'_> {
             context.note(Note::DiskKept { path: adopted.disk.path.clone(), node: node.clone() });
         }
         if catalog::holder(&state, name) != primary {
-            self.note_where_served(&state, state.catalog().volume(name)?).await;
+            self.note_where_served(&state, state.catalog.volume(name)?).await;
         }
         Ok(())
     }
@@ -66,7 +66,7 @@ impl Run<'_> {
 
 /// Runs `volume rebalance`, or waits for the one that is running.
 pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> Outcome {
-    if let Some(earlier) = before.catalog().requests.iter().find(|it| it.ended.is_none() && it.goal == Goal::Balanced) {
+    if let Some(earlier) = before.catalog.requests.iter().find(|it| it.ended.is_none() && it.goal == Goal::Balanced) {
         return repetition::join(context, &before, Some(earlier.id)).await;
     }
     let has_work = forecast_moves(context, &context.manager().await?, &before).await?;
@@ -76,8 +76,8 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
     if let Some(id) = context.record().filter(|_| has_work) {
         let waiter = Waiter { node: &context.node, out: &context.out, name: "", before: Arc::clone(&before) };
         let state = waiter.until_rearranged(id).await?;
-        for (name, volume) in &before.catalog().volumes {
-            let has_left = |node: &&String| state.catalog().volumes.get(name).is_some_and(|it| it.host(node).is_none());
+        for (name, volume) in &before.catalog.volumes {
+            let has_left = |node: &&String| state.catalog.volumes.get(name).is_some_and(|it| it.host(node).is_none());
             for old in volume.copies.keys().filter(has_left) {
                 Run::new(context, name, Arc::clone(&before)).await?.finish_move(old).await?;
             }

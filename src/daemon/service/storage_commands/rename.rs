@@ -15,7 +15,7 @@ impl Run<'_> {
     pub(super) async fn rename(&self, request: &RenameVolume) -> Outcome {
         let Self { context, manager, waiter } = self;
         let new = request.new_name.as_str();
-        let volume = waiter.before.catalog().volume(waiter.name)?;
+        let volume = waiter.before.catalog.volume(waiter.name)?;
         if new == waiter.name {
             context.note(Note::Unchanged);
             return Ok(());
@@ -40,7 +40,7 @@ impl Run<'_> {
         let renamed = Run::new(context, new, Arc::clone(&waiter.before)).await?;
         let state = renamed.waiter.until_ended(&awaited.after_rename(new)).await?;
         context.note(Note::VolumeRenamed { old: waiter.name.into(), volume: new.into() });
-        let volume = state.catalog().volume(new)?;
+        let volume = state.catalog.volume(new)?;
         if volume.newest_backup.is_some() {
             context.note(Note::BackupsKeepName { old: waiter.name.into(), volume: new.into() });
         }

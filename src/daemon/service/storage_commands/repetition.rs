@@ -93,10 +93,10 @@ fn digest(action: &Action, options: &ChangeOptions) -> String {
 pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<(), Error> {
     let Context { submission, options, .. } = &**context;
     let state = context.manager().await?.caught_up_state().await?;
-    if let Some(earlier) = submission.repetition(state.catalog())? {
+    if let Some(earlier) = submission.repetition(&state.catalog)? {
         return join(context, &state, earlier.record).await;
     }
-    let mut result = submission.check_ids(state.catalog());
+    let mut result = submission.check_ids(&state.catalog);
     if result.is_ok() {
         result = dispatch(context, state, action).await;
     }
@@ -106,7 +106,7 @@ pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<
     };
     // A request with the same key may have been committed meanwhile.
     let state = context.manager().await?.consensus().latest();
-    match (submission.repetition(state.catalog())?, error.kind) {
+    match (submission.repetition(&state.catalog)?, error.kind) {
         (Some(earlier), _) => join(context, &state, earlier.record).await,
         (None, ErrorKind::Exists) if options.if_not_exists => {
             let record = accept_existing(context, &state, action, error)?;
@@ -159,10 +159,10 @@ fn accept_existing(
     error: Error,
 ) -> Result<Option<u64>, Error> {
     let Some(name) = action.volume() else { return Ok(None) };
-    let (volume, own) = (state.catalog().volume(name)?, &context.submission.record);
+    let (volume, own) = (state.catalog.volume(name)?, &context.submission.record);
     let is_same =
         |it: &&RequestRecord| (&it.command, &it.volume, &it.object) == (&own.command, &own.volume, &own.object);
-    let running = state.catalog().requests.iter().filter(is_same).find(|it| it.ended.is_none()).map(|it| it.id);
+    let running = state.catalog.requests.iter().filter(is_same).find(|it| it.ended.is_none()).map(|it| it.id);
     let (is_unfinished, is_leaving) = match action {
         Action::CreateVolume(request) => {
             let settings = differences(volume, request)?;
@@ -173,7 +173,7 @@ fn accept_existing(
         }
         Action::CreateSnapshot(request) => match volume.snapshots.get(&request.snapshot).filter(|it| !it.is_lost()) {
             Some(own) => {
-                let group = catalog::group_members(state.catalog(), own);
+                let group = catalog::group_members(&state.catalog, own);
                 if !request.with.iter().all(|wanted| group.iter().any(|(name, _)| name == wanted)) {
                     return Err(error.with_kind(ErrorKind::Conflict));
                 }

@@ -29,7 +29,7 @@ fn displaces(state: &ClusterState, action: &Action, volume: &str, primary: &str)
 impl Context {
     /// Warns of the users of each Primary that must leave its node for `action`.
     pub(super) async fn review_departures(&self, state: &ClusterState, action: &Action) -> Outcome {
-        for volume in state.catalog().volumes.keys() {
+        for volume in state.catalog.volumes.keys() {
             if catalog::holder(state, volume).is_some_and(|primary| displaces(state, action, volume, primary)) {
                 self.warn_of_users_left_behind(volume).await?;
             }
@@ -80,7 +80,7 @@ impl Context {
     /// Call this before a volume gets a new host. A pair changes its rules for that, unless the host replaces a copy that is not
     /// in sync.
     pub(super) async fn review_new_host(&self, state: &ClusterState, volume: &str, replaces: Option<&str>) -> Outcome {
-        let is_pair = state.catalog().volumes.get(volume).is_some_and(|it| !it.is_multi_copy);
+        let is_pair = state.catalog.volumes.get(volume).is_some_and(|it| !it.is_multi_copy);
         if is_pair && replaces.is_none_or(|old| catalog::is_in_sync(state, volume, old)) {
             self.review_change_of_rules(state, volume).await?;
         }

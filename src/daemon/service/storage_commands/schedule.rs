@@ -49,11 +49,11 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
     // Bad input is refused before any node is asked.
     let (exists, planned) = plan(&mut Edit::new(state, Timestamp::default(), 0))?;
     let needs_trial =
-        state.catalog().volume(&volume)?.schedule(&id).is_some_and(|old| trial::must_be_repeated(old, &planned));
+        state.catalog.volume(&volume)?.schedule(&id).is_some_and(|old| trial::must_be_repeated(old, &planned));
     if let Some(directory) = settings.directory.as_ref().or(planned.directory.as_ref().filter(|_| needs_trial)) {
         let manager = context.manager().await?;
         if context.options.dry_run {
-            trial::check_volume_mounts(state.catalog(), &volume, directory)?;
+            trial::check_volume_mounts(&state.catalog, &volume, directory)?;
             context.warn(Warning::BackupTrialSkipped { location: directory.clone() });
         } else {
             let warnings = trial::run_on_copies(&manager, &volume, directory, &planned).await?;
@@ -80,7 +80,7 @@ fn with_known_location(state: &ClusterState, request: &SetSchedule) -> Result<Se
         if request.directory.is_some() || !request.recipients.is_empty() {
             return Err(Error::usage("the field location takes the place of directory and recipients"));
         }
-        let known = locations::for_writing(state.catalog(), &request.volume, location)?;
+        let known = locations::for_writing(&state.catalog, &request.volume, location)?;
         request.directory = Some(known.location);
         request.recipients = known.recipients;
     }
@@ -89,7 +89,7 @@ fn with_known_location(state: &ClusterState, request: &SetSchedule) -> Result<Se
 
 /// Whether the request moves a schedule with `keep` to a `location` in which it could delete nothing.
 async fn has_no_backups(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<bool, Error> {
-    let old = state.catalog().volume(&request.volume)?.schedule(&id(request.job, request.name.as_deref()));
+    let old = state.catalog.volume(&request.volume)?.schedule(&id(request.job, request.name.as_deref()));
     let has_keep = request.keep.is_some() || old.is_some_and(|it| it.keep.is_some());
     let is_new = old.is_none_or(|it| it.directory != request.location);
     match request.location.as_deref().filter(|_| has_keep && is_new) {
@@ -109,7 +109,7 @@ async fn forecast_snapshots(
     forecast.tell(context);
     let Forecast { copying, pools, .. } = forecast;
     for (name, nodes) in copying {
-        let mut volume = state.catalog().volume(&name)?.clone();
+        let mut volume = state.catalog.volume(&name)?.clone();
         volume.copies.retain(|node, _| nodes.contains(node));
         of_snapshot_cost(&name, &volume, &pools).into_iter().for_each(|it| context.warn(it));
     }

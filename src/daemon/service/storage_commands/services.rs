@@ -39,7 +39,7 @@ impl Run<'_> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let mut added =
             self.context.rehearse(before, |edit| plan(edit, request).and_then(|()| edit.volume(name).cloned()))?;
-        let old = before.catalog().volume(name)?;
+        let old = before.catalog.volume(name)?;
         match (&old.mount, &added.mount) {
             (None, Some(_)) => self.check_users(users::Action::NewWriter, request.force).await?,
             (Some(_), None) => self.check_users(users::Action::Unmount, request.force).await?,
@@ -77,7 +77,7 @@ impl Run<'_> {
     pub(super) async fn finish_services(&self, request: &catalog::AwaitedRequest) -> Outcome {
         let name = self.waiter.name;
         let state = self.waiter.until_ended(request).await?;
-        let (old, new) = (self.waiter.before.catalog().volume(name)?, state.catalog().volume(name)?);
+        let (old, new) = (self.waiter.before.catalog.volume(name)?, state.catalog.volume(name)?);
         if let Some(mount) = old.mount.as_ref().filter(|_| new.mount.is_none()) {
             self.context.note(Note::MountRemoved { volume: name.into(), directory: mount.directory.clone() });
         }

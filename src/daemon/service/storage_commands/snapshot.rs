@@ -33,7 +33,7 @@ async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) 
     let (state, snapshot) = wait_until_finished(&context.node, (volume, name, id), &context.out).await?;
     let manager = context.manager().await?;
     context.note(Note::SnapshotCreated { volume: volume.into(), snapshot: name.into() });
-    for node in state.catalog().volume(volume)?.copies.keys().cloned() {
+    for node in state.catalog.volume(volume)?.copies.keys().cloned() {
         if !snapshot.parts.contains_key(&node) && catalog::is_asynchronous(&state, volume, &node) {
             context.note(Note::SnapshotSkipsAsynchronousCopy { node });
         } else if !snapshot.parts.contains_key(&node) {

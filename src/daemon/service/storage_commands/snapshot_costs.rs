@@ -31,7 +31,7 @@ impl Forecast {
         let state = manager.consensus().latest();
         let mut forecast = Self { pools: storage_view::of(&state).pools, ..Self::default() };
         add_usage(manager, &mut forecast.pools).await;
-        for (name, volume) in volumes.filter_map(|name| state.catalog().volumes.get_key_value(name)) {
+        for (name, volume) in volumes.filter_map(|name| state.catalog.volumes.get_key_value(name)) {
             let mut copying = Vec::from_iter(volume.copies.keys().cloned());
             let asked = copying.iter().filter(|node| catalog::is_online(&state, node));
             let mut costs = ask(manager, name, asked.map(|node| (node, None))).await;
@@ -74,7 +74,7 @@ fn may_not_fit(pools: &[PoolView], (name, volume): (&str, &Volume), node: &str, 
 /// Warns of each node that cannot free a snapshot's space after its deletion, because the merge has no room.
 pub(super) async fn warn_of_kept_space(context: &Context, manager: &Arc<Manager>, volume: &str, name: &str) {
     let state = manager.consensus().latest();
-    let snapshot = state.catalog().volumes.get(volume).and_then(|volume| volume.snapshots.get(name));
+    let snapshot = state.catalog.volumes.get(volume).and_then(|volume| volume.snapshots.get(name));
     let Some(snapshot) = snapshot else { return };
     let mut calls = JoinSet::new();
     for (node, part) in snapshot.parts.iter().filter(|(node, _)| catalog::is_online(&state, node)) {

@@ -29,7 +29,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 impl Run<'_> {
     pub(super) async fn take_back(&self, ReplaceDisk { node, pool, .. }: &ReplaceDisk) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let current = before.catalog().volume(name)?.copies.get(node);
+        let current = before.catalog.volume(name)?.copies.get(node);
         if pool.is_some() {
             return Err(Error::usage("the old disk stays in its pool, so an undo takes no pool"));
         }
@@ -56,7 +56,7 @@ impl Run<'_> {
                 .advise(Advice::force_primary(name))
         })?;
         let state = self.waiter.until_served().await?;
-        self.note_where_served(&state, state.catalog().volume(name)?).await;
+        self.note_where_served(&state, state.catalog.volume(name)?).await;
         Ok(())
     }
 
@@ -66,10 +66,10 @@ impl Run<'_> {
         let search = async move {
             // A removal may have begun.
             let (mut guards, name) = (Vec::new(), name.to_owned());
-            for disk in catalog::replaced_disks(state.catalog(), &name, node) {
+            for disk in catalog::replaced_disks(&state.catalog, &name, node) {
                 guards.push(lock_disk(&own, disk.id).await);
             }
-            (spawn_blocking(move || choose_disk(&own, state.catalog(), &name)).await, guards)
+            (spawn_blocking(move || choose_disk(&own, &state.catalog, &name)).await, guards)
         };
         let hung = |_| Error::of(ErrorKind::Unavailable, "a pool does not respond").next("pool list");
         let (chosen, _guards) = timeout(SEARCH_TIMEOUT, search).await.map_err(hung)?;

@@ -78,7 +78,7 @@ fn check_is_not_in_files(manager: &Manager, state: &ClusterState, name: &str, ac
         action,
         A::CreateVolume(_) | A::AdoptVolume(_) | A::ImportVolume(_) | A::DeleteVolume(_) | A::Rollback(_)
     );
-    if is_exempt || state.catalog().volumes.contains_key(name) || manager.has_grants(name).is_none() {
+    if is_exempt || state.catalog.volumes.contains_key(name) || manager.has_grants(name).is_none() {
         return Ok(());
     }
     let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
@@ -179,7 +179,7 @@ impl<'a> Run<'a> {
         let (targets, awaited) = self.begin(Goal::Served, None, plan).await?;
         self.finish(&awaited).await?;
         let state = self.waiter.until_ended(&awaited).await?;
-        let volume = state.catalog().volume(name)?;
+        let volume = state.catalog.volume(name)?;
         let nodes = volume.copies.keys().cloned().collect();
         self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
         if volume.copies.len() == 1 {
@@ -208,7 +208,7 @@ impl<'a> Run<'a> {
             let is_ext4 = wanted.mount.is_some() && request.fs.as_deref() == Some("ext4");
             return is_ext4 && wanted.final_size.is_some_and(|size| size > new.size);
         };
-        let snapshot = self.waiter.before.catalog().volumes.get(volume).and_then(|it| it.snapshots.get(snapshot));
+        let snapshot = self.waiter.before.catalog.volumes.get(volume).and_then(|it| it.snapshots.get(snapshot));
         snapshot.is_some_and(|it| it.size != new.size) && new.mount.as_ref().is_some_and(|it| it.fs == "ext4")
     }
 
@@ -260,7 +260,7 @@ impl<'a> Run<'a> {
         let service = catalog::mount_service(name);
         let is_mounted =
             catalog::holder(before, name).is_some_and(|it| catalog::has_reached(before, it, &service, "start"));
-        let Some(mount) = before.catalog().volume(name)?.mount.as_ref().filter(|_| is_mounted) else { return Ok(()) };
+        let Some(mount) = before.catalog.volume(name)?.mount.as_ref().filter(|_| is_mounted) else { return Ok(()) };
         match self.primary_without_growth(before, mount).await {
             Some(node) => Err(Error::new(format!(
                 "cannot grow {name}: a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give \
@@ -337,7 +337,7 @@ impl<'a> Run<'a> {
 
     async fn grow(&self, size: u64) -> Outcome {
         let name = self.waiter.name;
-        let volume = self.waiter.before.catalog().volume(name)?;
+        let volume = self.waiter.before.catalog.volume(name)?;
         let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone();
         let needs = Needs::of_size(name, size, volume.is_multi_copy);
         let offers = probe::offers(&self.manager, &self.waiter.before, Some(&needs), pool_on).await;
@@ -354,7 +354,7 @@ impl<'a> Run<'a> {
             self.finish(&awaited).await?;
         }
         let state = self.waiter.until_ended(&awaited).await?;
-        let volume = state.catalog().volume(name)?;
+        let volume = state.catalog.volume(name)?;
         self.context.note(Note::VolumeSize { volume: name.into(), size: volume.size });
         if !volume.exports.is_empty() {
             self.context.note(Note::GuestNeedsResize { size: volume.size });
@@ -375,7 +375,7 @@ impl<'a> Run<'a> {
 
     async fn roll_back(&self, snapshot: &str, is_forced: bool) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let has_schedule = catalog::snapshot_schedules_of(before.catalog(), name).next().is_some();
+        let has_schedule = catalog::snapshot_schedules_of(&before.catalog, name).next().is_some();
         let is_dry_run = self.context.options.dry_run;
         if has_schedule && !is_dry_run {
             // A rollback that is refused for its users must not cancel a scheduled snapshot.
@@ -401,7 +401,7 @@ impl<'a> Run<'a> {
         let ((saved_as, targets), awaited) = self.begin(self.served_as_before(), None, plan).await?;
         self.finish(&awaited).await?;
         let state = self.waiter.until_ended(&awaited).await?;
-        let volume = state.catalog().volume(name)?;
+        let volume = state.catalog.volume(name)?;
         self.context.note(Note::RolledBack { volume: name.into(), snapshot: snapshot.into() });
         for client in volume.exports.keys() {
             self.context.note(Note::ExportNameChanged { volume: name.into(), client: client.clone() });
@@ -416,7 +416,7 @@ impl<'a> Run<'a> {
 
     async fn replace_disk(&self, node: &str, pool: Option<&str>) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let volume = before.catalog().volume(name)?;
+        let volume = before.catalog.volume(name)?;
         let old = volume.copies.get(node);
         let pool = pool.or_else(|| old?.disk.pool.as_deref()).unwrap_or(&volume.pool);
         // A node without a copy must also be able to mount the volume.
@@ -436,7 +436,7 @@ impl<'a> Run<'a> {
     async fn delete(&self, request: &DeleteVolume) -> Outcome {
         let (keeps_disks, is_forced) = (request.keep_disks, request.force);
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let needs_new_disks = request.keep_snapshots && !before.catalog().volume(name)?.snapshots.is_empty();
+        let needs_new_disks = request.keep_snapshots && !before.catalog.volume(name)?.snapshots.is_empty();
         let offers = if needs_new_disks { self.offers_for_copies().await? } else { NodeOffers::new() };
         let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
             true if keeps_disks => Err(Error::usage("a delete keeps either the disks or the snapshots, not both")),
@@ -445,7 +445,7 @@ impl<'a> Run<'a> {
         };
         // A cluster resource that depends on the volume is a better explanation than its processes.
         self.context.rehearse(before, plan_delete)?;
-        let volume = before.catalog().volume(name)?;
+        let volume = before.catalog.volume(name)?;
         if request.keep_snapshots && volume.has_only_snapshots {
             self.context.note(Note::Unchanged);
             return Ok(());
@@ -461,7 +461,7 @@ impl<'a> Run<'a> {
             self.context.note(Note::DiskKept { path: copy.disk.path.clone(), node: node.clone() });
         }
         let absent: BTreeSet<&String> =
-            state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
+            state.catalog.tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
         absent.iter().for_each(|node| self.context.note(pending_removal(&state, name, node)));
         Ok(())
     }
@@ -482,7 +482,7 @@ impl<'a> Run<'a> {
         plan: impl FnOnce(&mut Edit<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let name = self.waiter.name;
-        if edit.volume(name)?.id != self.waiter.before.catalog().volume(name)?.id {
+        if edit.volume(name)?.id != self.waiter.before.catalog.volume(name)?.id {
             return Err(
                 Error::new(format!("the volume {name} was deleted in the meantime")).with_kind(ErrorKind::NotFound)
             );
@@ -496,7 +496,7 @@ impl<'a> Run<'a> {
 
     /// Asks the nodes of the copies for the room in their pools. An adopted copy needs room in the volume's pool.
     async fn offers_for_copies(&self) -> Result<NodeOffers, Error> {
-        let volume = self.waiter.before.catalog().volume(self.waiter.name)?;
+        let volume = self.waiter.before.catalog.volume(self.waiter.name)?;
         let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone().or_else(|| Some(volume.pool.clone()));
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
     }

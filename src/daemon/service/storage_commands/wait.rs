@@ -41,7 +41,7 @@ const FAILED_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The note for a node that has not deleted its old disks when a command ends.
 pub(super) fn pending_removal(state: &ClusterState, volume: &str, node: &str) -> Note {
     let node = node.to_owned();
-    let mut own = state.catalog().tombstones.values().filter(|it| it.node == node && it.disk.volume == volume);
+    let mut own = state.catalog.tombstones.values().filter(|it| it.node == node && it.disk.volume == volume);
     if own.any(|it| matches!(catalog::successor_of(state, &it.disk), Some(Successor::Copies { was_forced: true, .. })))
     {
         return Note::DiskKeptAfterForce { volume: volume.into(), node };
@@ -129,7 +129,7 @@ impl Waiter<'_> {
 
     /// What a running request waits for. Fails if that needs an operator, because an action of the scheduler has failed.
     fn progress(&self, state: &ClusterState, record: &RequestRecord) -> Check {
-        if let Some(volume) = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name)) {
+        if let Some(volume) = record.volume.as_ref().and_then(|name| state.catalog.volumes.get(name)) {
             self.check_actions(state, volume, record)?;
         }
         Ok(Some(Activity::of_request(state, record)))
@@ -165,7 +165,7 @@ impl Waiter<'_> {
     /// Waits until a volume that a committed change has stopped or moved is served again.
     pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, Error> {
         self.until(|state| {
-            let volume = state.catalog().volumes.get(self.name).ok_or_else(|| self.deleted())?;
+            let volume = state.catalog.volumes.get(self.name).ok_or_else(|| self.deleted())?;
             self.check_start(state, volume).map(|()| Activity::of_start(state, self.name, volume, false))
         })
         .await
@@ -176,7 +176,7 @@ impl Waiter<'_> {
     pub(super) async fn until_in_sync(&self, resync_targets: &[String]) -> Vec<String> {
         let name = self.name;
         let lagging = |state: &ClusterState| -> Vec<String> {
-            let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name).is_some());
+            let volume = state.catalog.volumes.get(name).filter(|_| catalog::holder(state, name).is_some());
             let nodes = volume.into_iter().flat_map(|volume| volume.copies.keys());
             let is_awaited = |node: &&String| {
                 !resync_targets.contains(node)
@@ -200,7 +200,7 @@ impl Waiter<'_> {
     pub(super) async fn until_unused_host_is_removed(&self, node: &str) {
         let name = self.name;
         let check = |state: &ClusterState| {
-            let volume = state.catalog().volume(name)?;
+            let volume = state.catalog.volume(name)?;
             match volume.temporary_hosts.contains(node) && volume.attachment.is_none() {
                 true => pending(format!("removing {node} from {name}"), [], false),
                 false => Ok(None),
@@ -218,7 +218,7 @@ impl Waiter<'_> {
     /// Waits until a node has stopped the volume and prepared its disk.
     pub(super) async fn until_prepared(&self, node: &String) -> Result<Arc<ClusterState>, Error> {
         let name = self.name;
-        self.until(|state| match state.catalog().volume(name)?.is_unprepared(node) {
+        self.until(|state| match state.catalog.volume(name)?.is_unprepared(node) {
             true => pending(format!("preparing the old disk of {name}"), [node], false),
             false => Ok(None),
         })
@@ -233,7 +233,7 @@ impl Waiter<'_> {
             start.elapsed() < if had_failed { FAILED_REMOVAL_TIMEOUT } else { REMOVAL_TIMEOUT }
         };
         self.until(|state| {
-            let tombstones = state.catalog().tombstones.values();
+            let tombstones = state.catalog.tombstones.values();
             let mut nodes = tombstones
                 .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node) && is_awaited(&it.node))
                 .filter(|it| !catalog::is_removal_deferred(state, &it.disk))

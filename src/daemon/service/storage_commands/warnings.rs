@@ -31,7 +31,7 @@ impl<'a> PlacementCheck<'a> {
     /// Adds the warnings once the command has succeeded. Shared storage shows only when it has a disk of each node.
     pub(super) async fn warn(self, context: &Context, manager: &Arc<Manager>) {
         let (name, state) = (self.name, manager.consensus().latest());
-        let Some(volume) = state.catalog().volumes.get(name) else { return };
+        let Some(volume) = state.catalog.volumes.get(name) else { return };
         let has_new_disk = |pool: &str, node: &str| {
             let disk = volume.copies.get(node).map(|copy| &copy.disk);
             disk.is_some_and(|disk| disk.pool.as_deref() == Some(pool)) && disk != self.old_disk(node)
@@ -48,13 +48,13 @@ impl<'a> PlacementCheck<'a> {
     }
 
     fn old_disk(&self, node: &str) -> Option<&Disk> {
-        Some(&self.before.catalog().volumes.get(self.name)?.copies.get(node)?.disk)
+        Some(&self.before.catalog.volumes.get(self.name)?.copies.get(node)?.disk)
     }
 }
 
 /// Warns of each option that a command has set without effect, or has deprived of its effect.
 pub(super) fn warn_of_ignored_options(context: &Context, before: &ClusterState, after: &ClusterState, name: &str) {
-    let [old, Some(new)] = [before, after].map(|state| state.catalog().volumes.get(name)) else { return };
+    let [old, Some(new)] = [before, after].map(|state| state.catalog.volumes.get(name)) else { return };
     if old.is_none_or(|old| old.options != new.options || !old.is_multi_copy) {
         for option in ignored_options(new) {
             context.warn(Warning::OptionHasNoEffect { volume: name.into(), option: option.into() });
@@ -64,7 +64,7 @@ pub(super) fn warn_of_ignored_options(context: &Context, before: &ClusterState, 
 
 /// Warns of the copies that a command has left out.
 pub(super) fn warn_of_absent_copies(context: &Context, state: &ClusterState, name: &str) {
-    let Some(volume) = state.catalog().volumes.get(name) else { return };
+    let Some(volume) = state.catalog.volumes.get(name) else { return };
     for node in volume.copies.keys().filter(|node| volume.is_unprepared(node)) {
         let is_arbiter = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Arbiter);
         context.warn(match is_arbiter {

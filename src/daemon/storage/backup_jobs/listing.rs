@@ -42,8 +42,8 @@ pub(crate) async fn answer(node: &Node, query: BackupQuery) -> Result<BackupList
     let name = &query.volume;
     catalog::check_name("volume", name)?;
     let known = match &query.location {
-        Some(location) => Some(locations::for_reading(state.catalog(), name, location)?),
-        None => locations::of_volume(state.catalog(), name).into_iter().next(),
+        Some(location) => Some(locations::for_reading(&state.catalog, name, location)?),
+        None => locations::of_volume(&state.catalog, name).into_iter().next(),
     };
     Ok(match known {
         Some(known) => list(&manager, &state, name, &known.location).await,
@@ -59,7 +59,7 @@ pub(crate) async fn find(
 ) -> Result<ListedBackup, Error> {
     let StartRestore { volume, node, .. } = request;
     catalog::check_name("volume", volume)?;
-    let location = locations::for_reading(state.catalog(), volume, &request.location)?.location;
+    let location = locations::for_reading(&state.catalog, volume, &request.location)?.location;
     let asked = nodes(state).find(|it| *it == node).ok_or_else(|| Object::Node.unknown(node, nodes(state)))?;
     let BackupListView { items, problems, .. } = list_on(manager, state, vec![asked], volume, &location).await;
     if let Some(problem) = problems.into_iter().next() {
@@ -92,7 +92,7 @@ async fn list(manager: &Arc<Manager>, state: &ClusterState, volume: &str, locati
         return list_on(manager, state, all, volume, location).await;
     }
     // A bucket is the same for all nodes. Those with a copy are the most likely to have its credentials.
-    let record = state.catalog().volumes.get(volume);
+    let record = state.catalog.volumes.get(volume);
     all.sort_by_key(|node| !record.is_some_and(|it| it.copies.contains_key(*node)));
     let mut problems = Vec::new();
     for node in all {
@@ -115,7 +115,7 @@ async fn list_on(
     let (online, offline): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| catalog::is_online(state, node));
     let question = Question::List { volume: volume.into(), location: location.into() };
     let replies = ask_each(manager, online, &question, CALL_TIMEOUT).await;
-    let mut view = merge(replies, state.catalog().volumes.get(volume).map(|it| Id(it.id)));
+    let mut view = merge(replies, state.catalog.volumes.get(volume).map(|it| Id(it.id)));
     view.problems.extend(offline.iter().map(|node| format!("{node} is offline, so its backups are not listed")));
     view
 }
@@ -161,7 +161,7 @@ pub(super) async fn list_here(node: &Node, volume: String, location: String) -> 
         .map_err(|_| Error::of(ErrorKind::Busy, "other listings of backups have not finished; try again later"))?;
     let mut entries = list_directory(node, &volume, &location).await?;
     let state = membership::manager(node).await?.consensus().latest();
-    if let Some(record) = state.catalog().volumes.get(&volume) {
+    if let Some(record) = state.catalog.volumes.get(&volume) {
         let own_id = Some(Id(record.id).to_string());
         for former in &record.former_names {
             let found = list_directory(node, former, &location).await?;

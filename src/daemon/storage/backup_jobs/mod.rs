@@ -138,7 +138,7 @@ pub(crate) async fn view(node: &Node, volume: &str) -> Result<BackupJobsView, Er
     let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
     let jobs = of_volume(&manager, &state, volume).await;
-    Ok(build!(BackupJobsView { locations: locations::of_volume(state.catalog(), volume), jobs }))
+    Ok(build!(BackupJobsView { locations: locations::of_volume(&state.catalog, volume), jobs }))
 }
 
 /// The jobs that concern a volume, on the nodes that reply.

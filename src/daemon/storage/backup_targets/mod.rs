@@ -69,7 +69,7 @@ fn plan(state: &ClusterState, request: TargetRequest) -> Result<Option<(Subject,
     let TargetRequest { target, task, .. } = request;
     match task {
         TargetTask::Upload(backup) => {
-            let snapshots = &state.catalog().volume(&backup.volume)?.snapshots;
+            let snapshots = &state.catalog.volume(&backup.volume)?.snapshots;
             let found = snapshots.get(&backup.snapshot).filter(|it| it.is_for_backup);
             let snapshot =
                 found.ok_or_else(|| Object::Snapshot(&backup.volume).unknown(&backup.snapshot, snapshots.keys()))?;
@@ -80,7 +80,7 @@ fn plan(state: &ClusterState, request: TargetRequest) -> Result<Option<(Subject,
             )))
         }
         TargetTask::Restore { backup, into } => {
-            let found = state.catalog().volumes.iter().find(|(_, it)| it.id == into.0);
+            let found = state.catalog.volumes.iter().find(|(_, it)| it.id == into.0);
             let missing =
                 || Error::of(ErrorKind::NotFound, "the volume for the restore was deleted").next("volume list");
             let (name, volume) = found.ok_or_else(missing)?;

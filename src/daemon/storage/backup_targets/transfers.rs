@@ -45,7 +45,7 @@ pub(super) struct Subject {
 
 impl Subject {
     fn exists(&self, state: &ClusterState) -> bool {
-        let volume = state.catalog().volumes.get(&self.volume);
+        let volume = state.catalog.volumes.get(&self.volume);
         volume.is_some_and(|it| it.id == self.id || it.snapshots.values().any(|snapshot| snapshot.id == self.id))
     }
 }

@@ -13,7 +13,7 @@ use crate::storage::node::Node;
 pub(super) fn of(node: &Node, client: IpAddr, server: IpAddr) -> IpAddr {
     let Some(manager) = node.try_manager().filter(|_| client == server) else { return client };
     let state = manager.consensus().latest();
-    let virtual_ips: Vec<IpAddr> = state.catalog().volumes.values().filter_map(|it| it.virtual_ip()).collect();
+    let virtual_ips: Vec<IpAddr> = state.catalog.volumes.values().filter_map(|it| it.virtual_ip()).collect();
     permanent_address(client, &interfaces::addresses().unwrap_or_default(), &virtual_ips)
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn reset(node: &Node, name: &str, peer: &ExportPeer) {
 /// The writing sessions that have the certificate and the IP address of `peer`, unless the export is shared.
 fn earlier_writers<'a>(state: &'a ClusterState, name: &str, peer: &ExportPeer) -> Vec<&'a ExportSession> {
     let own = fingerprint(&peer.certificate);
-    let exports = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.exports.values());
+    let exports = state.catalog.volumes.get(name).into_iter().flat_map(|volume| volume.exports.values());
     let sessions = exports.filter(|it| it.fingerprint == own && !it.is_shared).flat_map(|it| &it.sessions);
     sessions.filter(|it| it.is_writer && it.client.ip() == peer.client.ip()).collect()
 }

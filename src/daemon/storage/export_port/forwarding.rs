@@ -61,7 +61,7 @@ pub(super) async fn is_remote(node: &Weak<Node>, name: &str, peer: &ExportPeer) 
     let (node, fingerprint) = (node.upgrade()?, fingerprint(&peer.certificate));
     let mut states = node.try_manager()?.consensus().state();
     let state = states.current();
-    state.catalog().volumes.get(name)?.exports.values().find(|export| export.fingerprint == fingerprint)?;
+    state.catalog.volumes.get(name)?.exports.values().find(|export| export.fingerprint == fingerprint)?;
     let state =
         timeout(PRIMARY_TIMEOUT, states.wait_for(|state| catalog::route(state, name).is_some())).await.ok()?.ok()?;
     Some(catalog::route(&state, name)?.node != node.name())

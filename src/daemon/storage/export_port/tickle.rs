@@ -42,7 +42,7 @@ pub(super) async fn run(node: Weak<Node>, mut states: watch::Receiver<Arc<Cluste
     let mut has_warned = false;
     while let Some(node) = node.upgrade() {
         let state = states.current_and_update();
-        let exports = state.catalog().volumes.values().flat_map(|volume| volume.exports.values());
+        let exports = state.catalog.volumes.values().flat_map(|volume| volume.exports.values());
         let sessions: Vec<&ExportSession> = exports.flat_map(|export| &export.sessions).collect();
         let (has_sessions, earlier, now) = (!sessions.is_empty(), std::mem::take(&mut schedule), Instant::now());
         for session in stranded(&node, sessions).await {

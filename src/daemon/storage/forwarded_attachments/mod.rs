@@ -126,7 +126,7 @@ fn apply(node: &Arc<Node>, state: &Arc<ClusterState>) {
         node.forwarding.state.send_replace(Some(Arc::clone(state)));
         gate.observe(state)
     });
-    for (volume, record) in &state.catalog().volumes {
+    for (volume, record) in &state.catalog.volumes {
         for own in record.attachments().filter(|it| it.forwarding.is_some() && it.node == node.name()) {
             ensure_task(node, ForwardedName { volume: volume.clone(), id: own.id }, false);
         }

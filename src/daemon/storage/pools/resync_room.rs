@@ -42,7 +42,7 @@ pub(crate) async fn limit_resyncs(node: Weak<Node>, manager: Weak<Manager>) {
     loop {
         let state = states.current_and_update();
         tasks.retain(|_, task| !task.is_finished());
-        for (pool, _) in state.catalog().pools.iter().filter(|(_, pool)| pool.kind.is_thin()) {
+        for (pool, _) in state.catalog.pools.iter().filter(|(_, pool)| pool.kind.is_thin()) {
             tasks.entry(pool.clone()).or_insert_with(|| spawn(watch_pool(node.clone(), states.clone(), pool.clone())));
         }
         if states.changed().await.is_err() {
@@ -56,7 +56,7 @@ async fn watch_pool(node: Weak<Node>, mut states: watch::Receiver<Arc<ClusterSta
     let mut paused = BTreeSet::<String>::new();
     while let Some(node) = node.upgrade() {
         let state = states.current_and_update();
-        let has_ended = states.has_changed().is_err() || !state.catalog().pools.contains_key(&pool);
+        let has_ended = states.has_changed().is_err() || !state.catalog.pools.contains_key(&pool);
         let behind = if has_ended { Vec::new() } else { copies_behind(&state, node.name(), &pool) };
         paused
             .iter()
@@ -78,7 +78,7 @@ async fn watch_pool(node: Weak<Node>, mut states: watch::Receiver<Arc<ClusterSta
 
 /// The volumes whose copy on `node` is in the pool, and is not in sync.
 fn copies_behind(state: &ClusterState, node: &str, pool: &str) -> Vec<String> {
-    let volumes = state.catalog().volumes.iter();
+    let volumes = state.catalog.volumes.iter();
     let own = volumes.filter(|(_, it)| it.copies.get(node).is_some_and(|copy| copy.disk.pool.as_deref() == Some(pool)));
     own.map(|(name, _)| name).filter(|name| !catalog::is_in_sync(state, name, node)).cloned().collect()
 }

@@ -169,10 +169,10 @@ pub(crate) async fn harms(manager: &Manager, pool: &str, kind: PoolKind, node: &
 /// A node that does not reply adds none.
 async fn inspect_all(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<(Risk, String, String)> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
-    for pool in state.catalog().pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {
-        let Some(kind) = state.catalog().pool_kind(pool) else { continue };
+    for pool in state.catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {
+        let Some(kind) = state.catalog.pool_kind(pool) else { continue };
         for (node, _) in state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node) {
-            if catalog::is_online(&state, node) && state.catalog().has_pool_on(pool, node) && is_selected(pool, node) {
+            if catalog::is_online(&state, node) && state.catalog.has_pool_on(pool, node) && is_selected(pool, node) {
                 let manager = Arc::clone(manager);
                 let kind = kind.clone();
                 let pool = pool.to_owned();
@@ -207,13 +207,13 @@ pub(crate) async fn findings(node: &Node) -> Vec<Finding> {
     let Some(manager) = node.try_manager().filter(|_| !PoolLimits::allow_unsafe_pools()) else { return Vec::new() };
     let state = manager.consensus().latest();
     drop(manager);
-    let copies = state.catalog().volumes.values().filter_map(|volume| volume.copies.get(node.name()));
+    let copies = state.catalog.volumes.values().filter_map(|volume| volume.copies.get(node.name()));
     let used = BTreeSet::from_iter(copies.filter_map(|copy| copy.disk.pool.as_deref()));
     let prepare = |pool: &str| {
-        let storage = PoolStorage::open(node.state_dir(), state.catalog(), pool);
+        let storage = PoolStorage::open(node.state_dir(), &state.catalog, pool);
         let state = Arc::clone(&state);
         let own = node.name().to_owned();
-        move || storage.map(|it| it.risks(state.catalog(), &own)).unwrap_or_default()
+        move || storage.map(|it| it.risks(&state.catalog, &own)).unwrap_or_default()
     };
     let mut found = Vec::new();
     for (pool, risks) in node.pool_risks.0.get(&Vec::from_iter(used), prepare).await {

@@ -58,9 +58,9 @@ impl SetupRequest {
     /// Performs the request on this node. It blocks.
     pub(crate) fn carry_out(self, node: &Node) -> Result<SetupState, PoolError> {
         let state = node.try_manager().ok_or(PoolError::NoManager)?.consensus().latest();
-        let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
+        let storage = PoolStorage::with_kind(node.state_dir(), &state.catalog, &self.pool, self.kind);
         let is_ready = match (storage.backend()?, self.action) {
-            (_, SetupAction::Inspect) => return Ok(SetupState::Inspected(storage.risks(state.catalog(), node.name()))),
+            (_, SetupAction::Inspect) => return Ok(SetupState::Inspected(storage.risks(&state.catalog, node.name()))),
             (Backend::Directory(pool), SetupAction::Release) => pool.unmark().map(|()| true)?,
             (Backend::Lvm(_), SetupAction::Release) => true,
             (Backend::Directory(pool), _) => refuse_replicated(node, &pool.path).and_then(|()| pool.check())?,

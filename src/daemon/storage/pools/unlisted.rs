@@ -36,12 +36,11 @@ pub(crate) async fn ask(manager: &Manager, node: &str, pool: &str, limit: Durati
 pub(crate) fn find(node: &Node, pool: &str) -> Result<Vec<String>, PoolError> {
     let latest = || node.try_manager().map(|manager| manager.consensus().latest()).ok_or(PoolError::NoManager);
     let before = latest()?;
-    let storage = PoolStorage::open(node.state_dir(), before.catalog(), pool)?;
+    let storage = PoolStorage::open(node.state_dir(), &before.catalog, pool)?;
     let found = node.volumes.pool_calls.run(pool, clock::now(), || storage.list())??;
     // A disk may have been created or deleted meanwhile.
     let after = latest()?;
-    let known: BTreeSet<DiskId> =
-        before.catalog().disks().chain(after.catalog().disks()).map(|(_, it)| it.id).collect();
+    let known: BTreeSet<DiskId> = before.catalog.disks().chain(after.catalog.disks()).map(|(_, it)| it.id).collect();
     let unlisted = found.into_iter().filter(|(id, _)| !known.contains(id));
     let paths: BTreeSet<String> = unlisted.map(|(_, path)| path.display().to_string()).collect();
     Ok(paths.into_iter().take(PATHS_MAX).collect())

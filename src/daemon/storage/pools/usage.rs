@@ -49,7 +49,7 @@ pub(crate) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Resul
 /// Measures a pool on this node. It blocks.
 pub(crate) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, PoolError> {
     let manager = node.try_manager().ok_or(PoolError::NoManager)?;
-    let storage = PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?;
+    let storage = PoolStorage::open(node.state_dir(), &manager.consensus().latest().catalog, pool)?;
     drop(manager);
     node.volumes.pool_calls.run(pool, clock::now(), || storage.usage().map(as_reported))?
 }
@@ -70,10 +70,10 @@ pub(crate) fn local_pools<'a>(node: &Node, catalog: &'a Catalog) -> Vec<&'a str>
 pub(crate) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsage, Arc<PoolError>>> {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return BTreeMap::new() };
     let prepare = |pool: &str| {
-        let storage = PoolStorage::open(node.state_dir(), state.catalog(), pool);
+        let storage = PoolStorage::open(node.state_dir(), &state.catalog, pool);
         move || storage.and_then(|it| it.passive_usage()).map(as_reported).map_err(Arc::new)
     };
-    let measured = node.pool_usage.0.get(&local_pools(node, state.catalog()), prepare).await;
+    let measured = node.pool_usage.0.get(&local_pools(node, &state.catalog), prepare).await;
     let usage = |(pool, measured): (String, _)| match measured {
         Measured::Current(usage) => (pool, usage),
         Measured::Overdue(_) => (pool.clone(), Err(Arc::new(HungPool { pool }.into()))),

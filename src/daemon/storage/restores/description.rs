@@ -20,7 +20,7 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
     identity.is_being_restored =
         super::marker::warning(node, name).is_some() || super::marker::is_marked(node, name).await?;
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())
-        && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
+        && let Some(volume) = state.catalog.volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
     {
         identity.is_being_restored |= volume.restore.is_some();
         if identity.freshness == Freshness::Current {
@@ -29,7 +29,7 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
         let encrypting = volume.all_schedules().filter(|(_, it)| !it.recipients.is_empty());
         identity.scheduled_recipients =
             encrypting.filter_map(|(_, it)| Some((it.directory.clone()?, it.recipients.clone()))).collect();
-        identity.unadopted_source = catalog::unadopted_source(state.catalog(), volume);
+        identity.unadopted_source = catalog::unadopted_source(&state.catalog, volume);
         identity.description = Description { history: identity.description.history, ..describe(&state, name, volume) };
         let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));
         identity.snapshots = own.map(|(name, it)| (name.clone(), checkpoint_of(name, it))).collect();

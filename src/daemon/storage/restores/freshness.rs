@@ -21,7 +21,7 @@ pub(super) async fn of_copy(node: &Node, name: &str) -> Result<Freshness, Reques
     };
     let is_confirmed = match manager.current_state() {
         // Catching up needs a log entry that only a cluster with a catalog may write.
-        Some(state) if state.catalog().version == 0 => true,
+        Some(state) if state.catalog.version == 0 => true,
         Some(_) => matches!(timeout(CATCH_UP_TIMEOUT, manager.caught_up_state()).await, Ok(Ok(_))),
         None => false,
     };

@@ -55,7 +55,7 @@ async fn perform_step(node: &Arc<Node>, name: &str, step: Step, out: &ReplySink)
 
 /// The manager, if its catalog has the volume.
 fn manager_of(node: &Node, name: &str) -> Option<Arc<Manager>> {
-    node.try_manager().filter(|manager| manager.consensus().latest().catalog().volumes.contains_key(name))
+    node.try_manager().filter(|manager| manager.consensus().latest().catalog.volumes.contains_key(name))
 }
 
 /// Whether a restore or its undo is connected to the resource on this node.
@@ -87,7 +87,7 @@ async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), Error>
 /// Reads the schedule after catching up with the leader, because the operator may have changed it on another member.
 async fn confirm_keep(node: &Node, name: &str, location: &str, keep: u32) -> Result<(), Error> {
     let state = membership::manager(node).await?.caught_up_state().await?;
-    let mut schedules = state.catalog().volume(name)?.all_schedules();
+    let mut schedules = state.catalog.volume(name)?.all_schedules();
     if schedules.any(|(_, it)| it.directory.as_deref() == Some(location) && it.keep.is_some_and(|now| now <= keep)) {
         return Ok(());
     }
@@ -98,7 +98,7 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
     let Some(manager) = node.try_manager() else { return Ok(()) };
     let state = manager.consensus().latest();
     if let Some(newer) =
-        catalog::newer_backup(state.catalog(), backup.volume_id, name, backup.checkpoint).filter(|_| backup.is_latest)
+        catalog::newer_backup(&state.catalog, backup.volume_id, name, backup.checkpoint).filter(|_| backup.is_latest)
     {
         let [own_date, newer_date] = [backup.checkpoint, newer.checkpoint].map(|id| date(CheckpointId(id).made()));
         let (own, writer, newer) = (&backup.location, &newer.node, &newer.location);
@@ -111,7 +111,7 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
             "the latest backup here is of {own_date}, but {writer} wrote a newer one on {newer_date} to {newer}; restore that one, or choose the older one by its path {own}"
         )));
     }
-    let Some(volume) = state.catalog().volumes.get(name) else { return Ok(()) };
+    let Some(volume) = state.catalog.volumes.get(name) else { return Ok(()) };
     reply.awaits_backup = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
     reply.obstacle = snapshot_obstacle(&manager, &state, name).await;
     Ok(())
@@ -119,7 +119,7 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
 
 /// Why a restore could not keep the data that it replaces in a snapshot.
 pub(crate) async fn snapshot_obstacle(manager: &Arc<Manager>, state: &ClusterState, name: &str) -> Option<String> {
-    let volume = state.catalog().volumes.get(name)?;
+    let volume = state.catalog.volumes.get(name)?;
     // An earlier attempt has replaced the data already.
     if volume.restore.as_ref().is_some_and(|it| it.stage != catalog::RestoreStage::Saving) {
         return None;
@@ -130,7 +130,7 @@ pub(crate) async fn snapshot_obstacle(manager: &Arc<Manager>, state: &ClusterSta
     };
     let mut offers = probe::offers(manager, state, None, &pool_on).await;
     offers.retain(|host, _| pool_on(host).is_some());
-    catalog::restore_snapshot_obstacle(state.catalog(), volume, &offers)
+    catalog::restore_snapshot_obstacle(&state.catalog, volume, &offers)
 }
 
 async fn begin(
@@ -203,7 +203,7 @@ async fn abandon(node: &Node, name: &str) -> Result<(), RequestError> {
         return Err(Error::new(format!("{name} is being restored; try again when that has finished")).into());
     }
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    if state.is_some_and(|state| state.catalog().volumes.get(name).is_some_and(|volume| volume.restore.is_some())) {
+    if state.is_some_and(|state| state.catalog.volumes.get(name).is_some_and(|volume| volume.restore.is_some())) {
         return Err(Error::usage(format!(
             "{name} is a volume of the cluster; repeat its restore, roll it back, or clone a new snapshot of it"
         ))

@@ -69,7 +69,7 @@ async fn restore_progress(node: &Node, name: &str) -> RestoreProgress {
     let is_current = manager.current_state().is_some()
         && matches!(timeout(CATCH_UP_TIMEOUT, manager.caught_up_state()).await, Ok(Ok(_)));
     let state = manager.consensus().latest();
-    let Some(volume) = state.catalog().volumes.get(name) else { return progress };
+    let Some(volume) = state.catalog.volumes.get(name) else { return progress };
     progress.volume_id = Some(volume.id);
     if let Some(restore) = &volume.restore {
         let has_primary = catalog::holder(&state, name).is_some_and(|primary| catalog::is_online(&state, primary));
@@ -115,25 +115,25 @@ async fn adopt_backups(node: &Node, name: &str) -> Result<(), Error> {
 
 fn source(node: &Node, name: &str) -> Option<RestoredFrom> {
     let state = node.try_manager()?.consensus().latest();
-    let found = catalog::source_backup(state.catalog(), state.catalog().volumes.get(name)?)?;
+    let found = catalog::source_backup(&state.catalog, state.catalog.volumes.get(name)?)?;
     Some(RestoredFrom { volume_id: found.volume_id, checkpoint: found.checkpoint, history: found.history.clone() })
 }
 
 fn former_names(node: &Node, name: &str) -> Option<FormerNames> {
     let state = node.try_manager()?.consensus().latest();
-    let volume = state.catalog().volumes.get(name)?;
+    let volume = state.catalog.volumes.get(name)?;
     Some(FormerNames { volume_id: volume.id, names: volume.former_names.clone() })
 }
 
 fn registrations(node: &Node, name: &str) -> Option<Registrations> {
     let state = node.try_manager()?.consensus().latest();
-    let series = catalog::backup_series(state.catalog().volumes.get(name)?);
+    let series = catalog::backup_series(state.catalog.volumes.get(name)?);
     Some(Registrations { of_unknown_series: series.of_unknown_series, by_series: series.highest.into_iter().collect() })
 }
 
 fn thin_directories(node: &Node) -> Vec<ThinDirectory> {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
-    let local = state.catalog().pools.iter().filter(|(name, _)| state.catalog().has_pool_on(name, node.name()));
+    let local = state.catalog.pools.iter().filter(|(name, _)| state.catalog.has_pool_on(name, node.name()));
     let thin = local.filter_map(|(name, pool)| match &pool.kind {
         PoolKind::ThinDirectory { path } => Some(ThinDirectory { pool: name.clone(), path: path.into() }),
         _ => None,
@@ -151,7 +151,7 @@ async fn allowance(node: &Arc<Node>, pool: String) -> Result<u64, RequestError> 
 /// Holds a scheduled snapshot. It does not return then: the server drops this future when the client has disconnected.
 async fn hold_snapshot(node: &Arc<Node>, volume: &str, snapshot: String, out: &ReplySink) -> Result<(), RequestError> {
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    let record = state.as_ref().and_then(|state| state.catalog().volumes.get(volume)?.snapshots.get(&snapshot));
+    let record = state.as_ref().and_then(|state| state.catalog.volumes.get(volume)?.snapshots.get(&snapshot));
     if !record.is_some_and(|it| it.is_scheduled) {
         return Ok(());
     }

@@ -22,15 +22,15 @@ const OVERWRITE_PERCENT_MAX: u8 = 98;
 pub(super) async fn measure(node: &Node, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
-    let places: Vec<(String, String)> = match state.catalog().volumes.get(name) {
+    let places: Vec<(String, String)> = match state.catalog.volumes.get(name) {
         Some(volume) => {
             volume.copies.iter().filter_map(|(host, it)| Some((host.clone(), it.disk.pool.clone()?))).collect()
         }
         None => Vec::from_iter(pool.map(|pool| (node.name().to_owned(), pool))),
     };
-    let has_snapshots = state.catalog().volumes.get(name).is_some_and(|it| !it.snapshots.is_empty());
+    let has_snapshots = state.catalog.volumes.get(name).is_some_and(|it| !it.snapshots.is_empty());
     for (node, pool) in places {
-        if catalog::is_online(&state, &node) && state.catalog().pool_kind(&pool).is_some_and(|kind| kind.is_thin()) {
+        if catalog::is_online(&state, &node) && state.catalog.pool_kind(&pool).is_some_and(|kind| kind.is_thin()) {
             let manager = Arc::clone(&manager);
             calls.spawn(boxed(async move {
                 let usage = timeout(MEASURE_TIMEOUT, pools::usage_on(&manager, &node, &pool)).await.ok()?.ok()?;

@@ -37,7 +37,7 @@ pub(crate) async fn watch_writer(VolumeTask { node, manager, name }: VolumeTask)
 
 /// The id of the writer that a volume should have on `node`.
 fn writer_id(state: &ClusterState, name: &str, node: &str) -> Option<u64> {
-    let restore = state.catalog().volumes.get(name)?.restore.as_ref()?;
+    let restore = state.catalog.volumes.get(name)?.restore.as_ref()?;
     Duty::Restore.applies(state, node, name).then_some(restore.id)
 }
 

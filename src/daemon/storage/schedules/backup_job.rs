@@ -74,7 +74,7 @@ async fn source_snapshot(node: &Node, volume: &str, schedule: &Schedule) -> Resu
     let manager = membership::manager(node).await?;
     snapshots::update_exports(&manager, node.name(), volume).await;
     let state = manager.consensus().latest();
-    let found = state.catalog().volume(volume)?.snapshots.iter().find(|(_, it)| Some(it.id) == schedule.snapshot_id);
+    let found = state.catalog.volume(volume)?.snapshots.iter().find(|(_, it)| Some(it.id) == schedule.snapshot_id);
     let missing =
         || Error::new(format!("the snapshot schedule {source}, or its newest snapshot of {volume}, was deleted"));
     Ok(Some(found.ok_or_else(missing)?.0.clone()))

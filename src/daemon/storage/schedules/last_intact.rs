@@ -29,7 +29,7 @@ pub(super) async fn find(
 ) -> (Vec<String>, Option<Error>) {
     loop {
         let state = manager.upgrade().map(|it| it.consensus().latest()).unwrap_or_default();
-        let Some((all, keep)) = retention.checkable(state.catalog()).filter(|(all, _)| all.len() > 1) else {
+        let Some((all, keep)) = retention.checkable(&state.catalog).filter(|(all, _)| all.len() > 1) else {
             return (Vec::new(), None);
         };
         let conditions = examine(manager, node, &all, keep).await;
@@ -52,7 +52,7 @@ pub(super) async fn find(
 
 fn is_snapshot_due(state: &ClusterState, volume: &str) -> bool {
     let now = clock::time_of_day().as_secs();
-    catalog::snapshot_schedules_of(state.catalog(), volume).any(|(.., it)| catalog::next_start(it).0 <= now)
+    catalog::snapshot_schedules_of(&state.catalog, volume).any(|(.., it)| catalog::next_start(it).0 <= now)
 }
 
 /// Returns the conditions up to the first intact snapshot. Has a newer one scrubbed if that one is too old.

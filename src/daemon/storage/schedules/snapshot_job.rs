@@ -37,14 +37,14 @@ pub(super) async fn run(
 ) -> Result<String, RequestError> {
     let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
-    let mut volumes = vec![(owner, state.catalog().volume(owner)?)];
+    let mut volumes = vec![(owner, state.catalog.volume(owner)?)];
     for volume in &schedule.with {
         let missing = || {
             Error::new(format!(
                 "the volume {volume} no longer exists; delete this schedule, and create it again without that volume"
             ))
         };
-        volumes.push((volume.as_str(), state.catalog().volumes.get(volume).ok_or_else(missing)?));
+        volumes.push((volume.as_str(), state.catalog.volumes.get(volume).ok_or_else(missing)?));
     }
     let name = snapshot_name(&volumes, id, schedule.last_start.unwrap_or_default());
     let mut retentions = Vec::new();
@@ -104,7 +104,7 @@ pub(crate) async fn yield_to_rollback(node: &Node, volume: &str, snapshot: &str)
 }
 
 fn running_since(state: &ClusterState, volume: &str) -> Option<Timestamp> {
-    catalog::snapshot_schedules_of(state.catalog(), volume)
+    catalog::snapshot_schedules_of(&state.catalog, volume)
         .find_map(|(.., it)| catalog::claimed_by(state, it).and(it.last_start))
 }
 
@@ -185,7 +185,7 @@ async fn measure_after(
 
 /// The deleted disks of the volumes that online nodes have yet to free.
 fn removals<'a>(state: &'a ClusterState, volumes: &'a [&str]) -> impl Iterator<Item = &'a Tombstone> {
-    state.catalog().tombstones.values().filter(move |it| {
+    state.catalog.tombstones.values().filter(move |it| {
         volumes.contains(&it.disk.volume.as_str())
             && catalog::is_online(state, &it.node)
             && catalog::volume_of_former_copy(state, &it.disk).is_none()

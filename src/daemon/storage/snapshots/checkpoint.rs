@@ -33,7 +33,7 @@ pub(super) async fn serve(node: Arc<Node>, volume: String, disk: DiskId, call: M
 
 async fn create(node: &Node, volume: &str, disk: DiskId) -> Result<Timestamp, SnapshotError> {
     let state = node.try_manager().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
-    let snapshots = &state.catalog().volume(volume)?.snapshots;
+    let snapshots = &state.catalog.volume(volume)?.snapshots;
     let found = snapshots.iter().find(|(_, it)| it.parts.values().any(|part| part.disk.id == disk));
     let (name, at) = (found.ok_or(SnapshotError::Cancelled)?.0, clock::time_of_day().as_secs());
     let running = node.find(volume).ok_or(SnapshotError::NotRunning)?;

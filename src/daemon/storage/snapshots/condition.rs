@@ -39,7 +39,7 @@ impl Condition {
         let (mut parts, mut best) = (Vec::from_iter(&snapshot.parts), Self::Damaged);
         parts.sort_by_key(|(node, _)| *node != own_node);
         for (node, part) in parts {
-            let (volume, disk, version) = (part.disk.volume.clone(), part.disk.id, state.catalog().version);
+            let (volume, disk, version) = (part.disk.volume.clone(), part.disk.id, state.catalog.version);
             let question = Question::Condition { volume, disk, version, scrubs };
             let reply = match catalog::is_online(&state, node) {
                 true => ask_online(manager, node, &question, REPLY_TIMEOUT).await.ok(),

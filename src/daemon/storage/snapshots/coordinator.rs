@@ -60,7 +60,7 @@ pub(crate) async fn take_requested(VolumeTask { node, manager, name }: VolumeTas
 }
 
 fn requested(state: &ClusterState, node: &str, name: &str) -> Option<u64> {
-    let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name) == Some(node))?;
+    let volume = state.catalog.volumes.get(name).filter(|_| catalog::holder(state, name) == Some(node))?;
     volume.snapshots.values().find(|it| it.state == SnapshotState::Requested).map(|it| it.id)
 }
 
@@ -105,7 +105,7 @@ impl Coordinator {
         let begun =
             manager.update_catalog(|edit| catalog::begin_snapshot(edit, &self.volume, self.id, self.node.name()));
         let (snapshot, epoch) = begun.await?;
-        Ok((snapshot, epoch, manager.consensus().latest().catalog().version))
+        Ok((snapshot, epoch, manager.consensus().latest().catalog.version))
     }
 
     async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, SnapshotError> {
@@ -149,7 +149,7 @@ impl Coordinator {
         let arrival =
             Arrival { id: group.id, stage, party: self.volume.clone(), parties: group.volumes.clone(), limit };
         let has_failed =
-            |state: &ClusterState| catalog::group_members(state.catalog(), snapshot).len() < group.volumes.len();
+            |state: &ClusterState| catalog::group_members(&state.catalog, snapshot).len() < group.volumes.len();
         tokio::select! {
             result = arrival.wait_on(&self.manager, &group.barrier_node) => result,
             _ = wait_for_state(&self.manager, has_failed) => Err(SnapshotError::Cancelled),

@@ -37,7 +37,7 @@ impl Cost {
     /// Asks a node about its ready `part`, or without one about the next snapshot of a volume. `None` if it does not reply.
     pub(crate) async fn ask(manager: &Manager, node: &str, volume: &str, part: Option<DiskId>) -> Option<Self> {
         let question =
-            Question::Cost { volume: volume.into(), part, version: manager.consensus().latest().catalog().version };
+            Question::Cost { volume: volume.into(), part, version: manager.consensus().latest().catalog.version };
         member_calls::ask_on_topic(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok()
     }
 }
@@ -53,7 +53,7 @@ pub(crate) struct Shortage {
 impl Shortage {
     /// Asks a node about the removal of its `part`. `None` if it has room, or does not reply.
     pub(crate) async fn ask(manager: &Manager, node: &str, part: Disk) -> Option<Self> {
-        let question = Question::Shortage { part, version: manager.consensus().latest().catalog().version };
+        let question = Question::Shortage { part, version: manager.consensus().latest().catalog.version };
         member_calls::ask_on_topic(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok().flatten()
     }
 }
@@ -83,7 +83,7 @@ pub(super) async fn measure(
     version: u64,
 ) -> Result<Cost, SnapshotError> {
     let (_, state) = caught_up(&node, version).await?;
-    let record = state.catalog().volume(&volume)?;
+    let record = state.catalog.volume(&volume)?;
     let origin = record.copies.get(node.name()).ok_or(SnapshotError::NotRunning)?.disk.clone();
     let name = origin.pool.clone().unwrap_or_else(|| record.pool.clone());
     let mut disk = Disk::default();

@@ -25,7 +25,7 @@ impl Exported {
         let Some(running) = node.find(name).as_ref().map(Arc::downgrade) else { return };
         let disks: Vec<DiskId> = ready_parts(state, name, node.name()).map(|(.., disk)| disk.id).collect();
         if disks != previous.filter(|(known, _)| known.ptr_eq(&running)).unwrap_or_default().1 {
-            let (node, name, version) = (Arc::clone(node), name.to_owned(), state.catalog().version);
+            let (node, name, version) = (Arc::clone(node), name.to_owned(), state.catalog.version);
             // It fails only if the resource or the manager has stopped.
             spawn(async move { update(&node, &name, version).await });
         }
@@ -71,7 +71,7 @@ pub(super) async fn update(
 /// Makes the device of a part available. It may have been deactivated while the resource was stopped.
 async fn activate(node: &Node, state: &ClusterState, disk: Disk) -> Result<(), SnapshotError> {
     let Some(pool) = disk.pool.as_deref() else { return Ok(()) };
-    let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool)?;
+    let pool = PoolStorage::open(node.state_dir(), &state.catalog, pool)?;
     blocking(move || pool.activate(&disk)).await
 }
 
@@ -80,7 +80,7 @@ pub(super) fn ready_parts<'a>(
     volume: &str,
     node: &'a str,
 ) -> impl Iterator<Item = (&'a String, &'a Snapshot, &'a Disk)> + use<'a> {
-    let snapshots = state.catalog().volumes.get(volume).into_iter().flat_map(|volume| &volume.snapshots);
+    let snapshots = state.catalog.volumes.get(volume).into_iter().flat_map(|volume| &volume.snapshots);
     snapshots.filter_map(move |(name, snapshot)| {
         snapshot.parts.get(node).filter(|part| part.is_ready).map(|part| (name, snapshot, &part.disk))
     })

@@ -118,7 +118,7 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
 /// Reads this node's copy of the volume, which has a block of a snapshot until that is overwritten.
 pub(super) fn read_own_copy(node: &Node, volume: &str, range: Range<u64>) -> Option<Vec<u8>> {
     let state = node.try_manager()?.consensus().latest();
-    let path = &state.catalog().volumes.get(volume)?.copies.get(node.name())?.disk.path;
+    let path = &state.catalog.volumes.get(volume)?.copies.get(node.name())?.disk.path;
     let mut data = vec![0; (range.end - range.start) as usize];
     File::open(path).and_then(|file| file.read_exact_at(&mut data, range.start)).ok()?;
     Some(data)

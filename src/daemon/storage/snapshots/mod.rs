@@ -292,7 +292,7 @@ async fn ask_online<R: DeserializeOwned>(
 /// Returns this node's manager and its state, once the catalog has at least `version`.
 async fn caught_up(node: &Node, version: u64) -> Result<(Weak<Manager>, Arc<ClusterState>), SnapshotError> {
     let manager = Arc::downgrade(&node.try_manager().ok_or(SnapshotError::ManagerStopped)?);
-    let waiting = wait_for_state(&manager, move |state| state.catalog().version >= version);
+    let waiting = wait_for_state(&manager, move |state| state.catalog.version >= version);
     match tokio::time::timeout(CATCH_UP_TIMEOUT, waiting).await {
         Ok(state) => Ok((manager, state.ok_or(SnapshotError::ManagerStopped)?)),
         Err(_) => Err(SnapshotError::Lagging { node: node.name().to_owned() }),

@@ -94,7 +94,7 @@ pub(crate) fn pinned_parts(node: &Node) -> BTreeSet<DiskId> {
 /// Whether the part `id` must stay readable while the disk `removed`, which has a tombstone, goes.
 pub(crate) fn need_of(state: &ClusterState, removed: &Disk, id: DiskId) -> Need {
     let is_replaced = |disk: &Disk| catalog::successor_of(state, disk).is_some();
-    if let Some(tombstone) = state.catalog().tombstones.get(&id) {
+    if let Some(tombstone) = state.catalog.tombstones.get(&id) {
         return if is_replaced(&tombstone.disk) { Need::Pending } else { Need::Discarded };
     }
     // A part that the catalog does not have may be the only copy of its data.

@@ -145,13 +145,13 @@ impl PartTask {
         let (manager, state) = caught_up(node, version).await?;
         let snapshot = snapshot_with(&state, &volume, node.name(), disk).ok_or(SnapshotError::Cancelled)?;
         let origin =
-            state.catalog().volumes[&volume].copies.get(node.name()).ok_or(SnapshotError::Cancelled)?.disk.clone();
+            state.catalog.volumes[&volume].copies.get(node.name()).ok_or(SnapshotError::Cancelled)?.disk.clone();
         let disk = snapshot.parts[node.name()].disk.clone();
         Ok(Self {
             manager,
             node: node.name().to_owned(),
             running: node.find(&volume).ok_or(SnapshotError::NotRunning)?,
-            pool: PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())?,
+            pool: PoolStorage::open(node.state_dir(), &state.catalog, disk.pool.as_deref().unwrap_or_default())?,
             bytes: snapshot.size,
             volume,
             origin,
@@ -349,7 +349,7 @@ pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsag
 
 /// The snapshot that has this unfinished part.
 fn snapshot_with<'a>(state: &'a ClusterState, volume: &str, node: &str, disk: DiskId) -> Option<&'a Snapshot> {
-    let mut snapshots = state.catalog().volumes.get(volume)?.snapshots.values();
+    let mut snapshots = state.catalog.volumes.get(volume)?.snapshots.values();
     snapshots.find(|snapshot| snapshot.parts.get(node).is_some_and(|part| part.disk.id == disk && !part.is_ready))
 }
 

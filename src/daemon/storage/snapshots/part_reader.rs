@@ -55,7 +55,7 @@ impl PartReader {
     pub(super) fn new(node: &Arc<Node>, disk: &Disk) -> Result<Self, TransferError> {
         let manager = node.try_manager().ok_or(TransferError::Cancelled)?;
         let state = manager.consensus().latest();
-        let mut snapshots = state.catalog().volumes.get(&disk.volume).into_iter().flat_map(|it| &it.snapshots);
+        let mut snapshots = state.catalog.volumes.get(&disk.volume).into_iter().flat_map(|it| &it.snapshots);
         let (name, snapshot) =
             snapshots.find(|(_, it)| it.disks().any(|(_, it)| it.id == disk.id)).ok_or(TransferError::NoSource)?;
         let fetcher = Arc::new(Fetcher { node: Arc::clone(node), volume: disk.volume.clone() });

@@ -110,7 +110,7 @@ pub(super) fn open_and_record(node: &Node, disk: &Disk, size: u64) -> io::Result
 /// Whether another part has a table. This part may have lost its own before the scrub record knew of it.
 fn has_other_table(node: &Arc<Node>, disk: &Disk) -> bool {
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    state.is_some_and(|state| state.catalog().volume(&disk.volume).is_ok_and(|volume| volume.has_checksums()))
+    state.is_some_and(|state| state.catalog.volume(&disk.volume).is_ok_and(|volume| volume.has_checksums()))
         && PartReader::of_other_nodes(node, disk).is_ok_and(|parts| parts.complete(0, &(0..1), &mut [Entry::Unknown]))
 }
 

@@ -62,10 +62,9 @@ impl PartsTask {
     /// Commits the due changes, or else runs one transfer. Returns the pause before the next pass, or `None` without quorum.
     async fn run_once(&mut self) -> Option<Duration> {
         let state = self.manager.upgrade()?.current_state()?;
-        let volume = state.catalog().volumes.get(&self.name)?;
+        let volume = state.catalog.volumes.get(&self.name)?;
         let (node, shared, name) = (Arc::clone(&self.node), Arc::clone(&state), self.name.clone());
-        let presence =
-            spawn_blocking(move || find_disks(&node, &shared, &shared.catalog().volumes[&name])).await.ok()?;
+        let presence = spawn_blocking(move || find_disks(&node, &shared, &shared.catalog.volumes[&name])).await.ok()?;
         let changes = catalog::due_part_changes(&state, &self.name, self.node.name(), &presence);
         if !changes.is_empty() {
             return self.commit_changes(&presence).await;

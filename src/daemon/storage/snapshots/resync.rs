@@ -71,12 +71,12 @@ pub(crate) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
 
 async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(), SnapshotError> {
     let (state, own) = (manager.consensus().latest(), node.name());
-    let copy = state.catalog().volumes.get(volume).and_then(|entry| entry.copies.get(own));
+    let copy = state.catalog.volumes.get(volume).and_then(|entry| entry.copies.get(own));
     let Some(copy) = copy.filter(|_| catalog::due_resync_snapshot(&state, volume, own).is_some()) else {
         return Ok(());
     };
     let origin = copy.disk.clone();
-    let pool = PoolStorage::open(node.state_dir(), state.catalog(), origin.pool.as_deref().unwrap_or_default())?;
+    let pool = PoolStorage::open(node.state_dir(), &state.catalog, origin.pool.as_deref().unwrap_or_default())?;
     let measured = pool.clone();
     let usage = blocking(move || measured.usage()).await?;
     if !usage.has_fast_snapshots {
@@ -105,7 +105,7 @@ async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(
     outcome?;
     // The leader discards the part if this node was offline meanwhile.
     let state = weak.upgrade().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
-    let snapshots = state.catalog().volumes.get(volume).into_iter().flat_map(|entry| entry.snapshots.values());
+    let snapshots = state.catalog.volumes.get(volume).into_iter().flat_map(|entry| entry.snapshots.values());
     let mut parts = snapshots.filter_map(|snapshot| snapshot.parts.get(own));
     if parts.any(|part| part.disk.id == id) { Ok(()) } else { Err(SnapshotError::Cancelled) }
 }

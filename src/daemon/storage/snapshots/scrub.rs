@@ -100,7 +100,7 @@ impl Scrubber {
         self.tried.retain(|disk, _| scrub_records::of(node, *disk).is_damaged());
         let inspected = std::mem::take(&mut self.inspected);
         let (mut pause, mut parts) = (RETRY_DELAY, BTreeSet::new());
-        for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
+        for (name, volume) in state.catalog.volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
             let options = checksum_options(volume);
             let mut own = Vec::from_iter(ready_parts(state, name, node.name()));
             own.sort_by_key(|(_, snapshot, _)| snapshot.order());
@@ -279,7 +279,7 @@ pub(super) fn check(node: &Arc<Node>, disk: &Disk, first: u64, blocks: u64) -> R
 /// The nearest of a part's `ancestors` whose blocks need no check now, and when they last had one.
 fn checked_ancestor(node: &Node, disk: &Disk, ancestors: &[u64]) -> Option<(u64, u64)> {
     let state = node.try_manager()?.consensus().latest();
-    let interval = checksum_options(state.catalog().volumes.get(&disk.volume)?).scrub_interval;
+    let interval = checksum_options(state.catalog.volumes.get(&disk.volume)?).scrub_interval;
     ancestors.iter().find_map(|id| {
         let (_, snapshot, _) = ready_parts(&state, &disk.volume, node.name()).find(|(.., part)| part.id.0 == *id)?;
         let record = scrub_records::of(node, DiskId(*id));

@@ -151,7 +151,7 @@ pub(super) fn save(node: &Node) {
     }
     let mut saved = node.snapshots.scrubs.saved.lock();
     if let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) {
-        let disks: BTreeSet<String> = state.catalog().disks().map(|(_, disk)| disk.id.to_string()).collect();
+        let disks: BTreeSet<String> = state.catalog.disks().map(|(_, disk)| disk.id.to_string()).collect();
         node.snapshots.scrubs.records.lock().retain(|disk, _| disks.contains(disk));
     }
     let (path, records) = (node.state_dir().join(FILE), node.snapshots.scrubs.records.lock().clone());
@@ -180,7 +180,7 @@ pub(super) fn has_others_than(node: &Node, parts: &BTreeSet<String>) -> bool {
 /// This node's parts in which damage was found.
 pub(crate) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<SnapshotDamage> {
     let records = node.snapshots.scrubs.records.lock();
-    let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
+    let parts = state.catalog.volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
     let damaged = parts.filter_map(|(name, _, disk)| {
         let record = records.get(&disk.id.to_string()).filter(|it| it.healed > 0 || it.is_damaged())?;
         Some(SnapshotDamage {
@@ -197,7 +197,7 @@ pub(crate) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<Snapsh
 
 /// The warnings about this node's parts whose disk has returned damaged blocks that could be healed.
 pub(crate) fn healing_warnings(node: &Node, state: &ClusterState) -> Vec<Finding> {
-    let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
+    let parts = state.catalog.volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
     let warning = |(name, _, disk): (&String, _, &Disk)| {
         snapshot_healing_warning(node.name(), &disk.volume, name, of(node, disk.id).recently_healed)
     };

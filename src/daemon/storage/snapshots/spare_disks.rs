@@ -168,8 +168,8 @@ pub(super) async fn serve_block(node: Arc<Node>, disk: DiskId, block: u64, call:
 /// Reads a block of a disk that has a tombstone or is a copy on this node. It is empty beyond the end of the disk. It blocks.
 fn read_block(node: &Node, disk: DiskId, block: u64) -> Result<Vec<u8>, TransferError> {
     let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
-    let tombstone = state.catalog().tombstones.get(&disk).filter(|it| it.node == node.name());
-    let mut copies = state.catalog().volumes.values().filter_map(|it| Some(&it.copies.get(node.name())?.disk));
+    let tombstone = state.catalog.tombstones.get(&disk).filter(|it| it.node == node.name());
+    let mut copies = state.catalog.volumes.values().filter_map(|it| Some(&it.copies.get(node.name())?.disk));
     let disk = tombstone.map(|it| &it.disk).or_else(|| copies.find(|it| it.id == disk)).ok_or(TransferError::NoPart)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
     let range = block.saturating_mul(BLOCK_BYTES)..block.saturating_add(1).saturating_mul(BLOCK_BYTES);

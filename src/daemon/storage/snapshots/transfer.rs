@@ -153,11 +153,11 @@ pub(super) fn open_chain(node: &Node, disk: &Disk, size: u64) -> io::Result<Chai
 }
 
 pub(super) fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
-    state.catalog().volumes.get(volume).into_iter().flat_map(|volume| volume.snapshots.values())
+    state.catalog.volumes.get(volume).into_iter().flat_map(|volume| volume.snapshots.values())
 }
 
 pub(super) fn pool_of(node: &Node, state: &ClusterState, disk: &Disk) -> Result<PoolStorage, PoolError> {
-    PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())
+    PoolStorage::open(node.state_dir(), &state.catalog, disk.pool.as_deref().unwrap_or_default())
 }
 
 /// The transfer of one snapshot to this node.
@@ -349,7 +349,7 @@ impl Target {
     fn is_wanted(&self) -> bool {
         self.node
             .try_manager()
-            .is_some_and(|it| !it.consensus().latest().catalog().tombstones.contains_key(&self.disk.id))
+            .is_some_and(|it| !it.consensus().latest().catalog.tombstones.contains_key(&self.disk.id))
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink)
     let Some((state, manager)) = node.try_manager().map(|it| (it.consensus().latest(), Arc::downgrade(&it))) else {
         return Ok(());
     };
-    let (Some(record), mut failed) = (state.catalog().volumes.get(volume), Vec::new()) else { return Ok(()) };
+    let (Some(record), mut failed) = (state.catalog.volumes.get(volume), Vec::new()) else { return Ok(()) };
     // A layer skips the blocks of an ancestor that has just been verified.
     let mut snapshots = Vec::from_iter(&record.snapshots);
     snapshots.sort_by_key(|(_, snapshot)| snapshot.order());

@@ -45,7 +45,7 @@ pub(crate) async fn create_scheduled(
 
 /// Waits until a node's exports match the catalog, and returns their URIs. A node that fails catches up by itself.
 pub(crate) async fn update_exports(manager: &Manager, host: &str, volume: &str) -> BTreeMap<String, String> {
-    let question = Question::Export { volume: volume.into(), version: manager.consensus().latest().catalog().version };
+    let question = Question::Export { volume: volume.into(), version: manager.consensus().latest().catalog.version };
     member_calls::ask_on_topic(manager, host, TOPIC, &question, 2 * CATCH_UP_TIMEOUT).await.unwrap_or_default()
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn wait_until_finished(
     out.set_waiting_for(format!("the snapshot {volume}@{name}"));
     loop {
         let state = states.current_and_update();
-        let record = state.catalog().volume(volume)?;
+        let record = state.catalog.volume(volume)?;
         let Some(snapshot) = record.snapshots.get(name).filter(|snapshot| snapshot.id == id).cloned() else {
             let failure = record.failure.as_ref().filter(|it| it.operation == id);
             let kind = failure.and_then(|it| it.kind).unwrap_or(ErrorKind::Failed);

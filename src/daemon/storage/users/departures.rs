@@ -47,7 +47,7 @@ pub(crate) async fn left_behind(manager: &Manager, name: &str) -> Vec<Warning> {
             [(_, only)] if *only == catalog::mount_service(name) => Services::OwnMount,
             _ => Services::Others,
         };
-        let warnings = judge(name, state.catalog().volumes.get(name), primary, services, local);
+        let warnings = judge(name, state.catalog.volumes.get(name), primary, services, local);
         if warnings.is_empty() || is_last {
             return warnings;
         }

@@ -99,7 +99,7 @@ pub(super) async fn repeat_missed_growth(task: &VolumeTask, state: &ClusterState
     let settled_size = |state: &ClusterState| {
         let last_forced = &state.grants.record(name)?.forced.last()?.node;
         let is_forced_here = last_forced == task.node.name() && catalog::holder(state, name) == Some(last_forced);
-        let volume = state.catalog().volumes.get(name)?;
+        let volume = state.catalog.volumes.get(name)?;
         (is_forced_here && !volume.needs_resize && volume.operation.is_none()).then_some(volume.size)
     };
     let Some(size) = settled_size(state) else { return Ok(()) };
@@ -119,7 +119,7 @@ pub(super) async fn repeat_missed_growth(task: &VolumeTask, state: &ClusterState
 /// size, data or rules, and a replica that refuses its peer stays StandAlone.
 pub(super) async fn reconnect_prepared_hosts(task: &VolumeTask, state: &ClusterState) -> Result<(), VolumeError> {
     let (awaiting, name) = (&task.node.volumes.awaiting_hosts, &task.name);
-    if state.catalog().volumes.get(name).is_some_and(|it| it.hosts().any(|(node, _)| it.is_unprepared(node))) {
+    if state.catalog.volumes.get(name).is_some_and(|it| it.hosts().any(|(node, _)| it.is_unprepared(node))) {
         awaiting.lock().insert(name.clone());
         return Ok(());
     }

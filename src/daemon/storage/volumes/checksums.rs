@@ -85,7 +85,7 @@ fn of_source(error: TransferError) -> VolumeError {
 
 /// Extends an attached disk that should have a table and has none. The replica starts it when it next gets its options.
 pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> Result<(), Unfinished> {
-    let volume = state.catalog().volumes.get(&task.name).filter(|it| it.has_checksums() && it.operation.is_none());
+    let volume = state.catalog.volumes.get(&task.name).filter(|it| it.has_checksums() && it.operation.is_none());
     let copy = volume.and_then(|volume| volume.copies.get(task.node.name()));
     let (Some(volume), Some(copy), Some(running)) = (volume, copy, task.node.find(&task.name)) else { return Ok(()) };
     let reply = timeout(INSPECTION_TIMEOUT, running.detailed_status()).await.map_err(|_| Unfinished::Waiting)?;

@@ -55,7 +55,7 @@ impl CopyRead {
     /// Returns true once the copy has been read without an error, and false until then.
     pub(crate) async fn serve(self, node: Arc<Node>) -> Result<bool, Error> {
         let state = node.try_manager().map(|manager| manager.consensus().latest()).unwrap_or_default();
-        let (catalog, Self { volume: name, discarded }) = (state.catalog(), self);
+        let (catalog, Self { volume: name, discarded }) = (&state.catalog, self);
         let volume = catalog.volume(&name)?;
         let Some(copy) = volume.copies.get(node.name()).filter(|_| catalog.tombstones.contains_key(&discarded)) else {
             return Ok(false);
@@ -121,7 +121,7 @@ impl Reader {
 
     fn is_needed(&self) -> bool {
         let state = self.node.try_manager().map(|manager| manager.consensus().latest()).unwrap_or_default();
-        state.catalog().tombstones.contains_key(&self.discarded) && self.node.find(&self.name).is_some()
+        state.catalog.tombstones.contains_key(&self.discarded) && self.node.find(&self.name).is_some()
     }
 }
 

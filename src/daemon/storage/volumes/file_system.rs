@@ -78,7 +78,7 @@ fn absolute(path: &Path) -> PathBuf {
 pub(super) async fn format(task: &VolumeTask, state: &ClusterState, fs: &str) -> Result<(), Unfinished> {
     let (run_dir, name) = (task.node.run_dir(), &task.name);
     let (_, bytes) = serving(&task.node, name).await?;
-    if let Some(check) = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref()?.check) {
+    if let Some(check) = state.catalog.volumes.get(name).and_then(|volume| volume.mount.as_ref()?.check) {
         check_contents(task, check.id).await?;
         // The result decides whether this step is still due.
         return Err(Unfinished::Waiting);
@@ -180,7 +180,7 @@ pub(super) async fn detach_format_device(run_dir: &Path, name: &str) -> Result<(
 pub(super) async fn grow(task: &VolumeTask, state: &ClusterState, size: u64) -> Result<(), Unfinished> {
     let (node, name) = (&task.node, &task.name);
     let (running, bytes) = serving(node, name).await?;
-    let mount = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref());
+    let mount = state.catalog.volumes.get(name).and_then(|volume| volume.mount.as_ref());
     let mount = mount.filter(|_| bytes >= size).ok_or(Unfinished::Waiting)?;
     let (run_dir, resource) = (absolute(node.run_dir()), name.clone());
     let Some((device, directory)) = blocking(move || Ok(mounted_at(&run_dir, &resource)?)).await? else {

@@ -152,7 +152,7 @@ impl Restart {
     async fn await_end_of_operation(&self, mut undo_at: Instant) -> Option<()> {
         let mut states = self.manager.upgrade()?.consensus().state();
         let has_ended = |state: &Arc<ClusterState>| {
-            let operation = state.catalog().volumes.get(&self.name).and_then(|volume| volume.operation.as_ref());
+            let operation = state.catalog.volumes.get(&self.name).and_then(|volume| volume.operation.as_ref());
             operation.is_none_or(|operation| operation.id != self.operation)
         };
         while timeout_at(undo_at, async { drop(states.wait_for(has_ended).await) }).await.is_err() {

@@ -36,7 +36,7 @@ impl VolumeTask {
     }
 
     pub(super) fn has_checksums(&self, state: &ClusterState) -> bool {
-        state.catalog().volumes.get(&self.name).is_some_and(catalog::Volume::has_checksums)
+        state.catalog.volumes.get(&self.name).is_some_and(catalog::Volume::has_checksums)
     }
 
     pub(crate) async fn run_steps(self) -> Outcome {
@@ -100,7 +100,7 @@ impl VolumeTask {
             return Ok(());
         };
         let is_obsolete = || node.volumes.last_starts.lock().get(name).is_some_and(|disk| *disk != Some(copy.disk.id));
-        let may_run = state.catalog().volumes.get(name).is_some_and(|volume| volume.may_run_on(node.name()));
+        let may_run = state.catalog.volumes.get(name).is_some_and(|volume| volume.may_run_on(node.name()));
         if !(may_run && has_failed(state, node, name) && is_obsolete()) {
             return Ok(());
         }

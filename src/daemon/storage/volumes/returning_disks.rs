@@ -17,7 +17,7 @@ use crate::storage::pools::PoolStorage;
 /// Looks for the disk of this node's copy, and for other copies of the volume in its pool. Fails if the pool is unreachable.
 pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<StepResult, VolumeError> {
     let Some(pool) = &disk.pool else { return blocking(move || find_adopted(disk)).await };
-    let (catalog, node) = (state.catalog(), task.node.name());
+    let (catalog, node) = (&state.catalog, task.node.name());
     // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
     let is_new = !files::has_used_pool(task.node.state_dir(), node, pool, catalog)?;
     let scan = move |pool: &PoolStorage, disk: &Disk| {

@@ -24,7 +24,7 @@ struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// Returns `None` without checksums, because no block can then be known to be damaged or intact.
     fn of(state: &'a ClusterState, part: DiskId) -> Option<Self> {
-        state.catalog().volumes.iter().filter(|(_, it)| it.has_checksums()).find_map(|(name, volume)| {
+        state.catalog.volumes.iter().filter(|(_, it)| it.has_checksums()).find_map(|(name, volume)| {
             let has_part = |record: &Snapshot| record.parts.values().any(|it| it.disk.id == part);
             let (snapshot, record) = volume.snapshots.iter().find(|(_, record)| has_part(record))?;
             Some(Self { name, volume, snapshot, record })
@@ -33,7 +33,7 @@ impl<'a> Origin<'a> {
 
     /// The disks besides the parts that may have the snapshot's blocks, each after its node.
     fn spares(&self, state: &'a ClusterState) -> Vec<(&'a String, DiskId)> {
-        let discarded = catalog::spare_disks(state.catalog(), self.record).into_iter().map(|it| (&it.node, it.disk.id));
+        let discarded = catalog::spare_disks(&state.catalog, self.record).into_iter().map(|it| (&it.node, it.disk.id));
         // An only part cannot heal from another, but a copy that has missed the snapshot has the blocks that have not changed.
         let has_missed = |node: &String| self.record.parts.len() == 1 && !self.record.parts.contains_key(node);
         let copies = self.volume.copies.iter().filter(|(node, copy)| has_missed(node) && !copy.disk.is_unbuilt());
@@ -43,7 +43,7 @@ impl<'a> Origin<'a> {
 
 /// Whether the operation of the volume `name` must fail for a damaged block that an absent node may have intact.
 pub(super) fn is_unforced(state: &ClusterState, name: &str) -> bool {
-    let operation = state.catalog().volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let operation = state.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
     operation.is_some_and(|operation| operation.needs_no_clients)
 }
 
@@ -89,7 +89,7 @@ async fn has_damage(
     first: DiskId,
     spares: Vec<(String, DiskId)>,
 ) -> Result<bool, VolumeError> {
-    let operation = |state: &ClusterState| state.catalog().volumes.get(&task.name)?.operation.as_ref().map(|it| it.id);
+    let operation = |state: &ClusterState| state.catalog.volumes.get(&task.name)?.operation.as_ref().map(|it| it.id);
     let states = task.manager()?.consensus().state();
     let is_wanted = || operation(&states.current()) == operation(state);
     let mut parts = Vec::from_iter(origin.record.parts.iter().filter(|(node, _)| catalog::is_online(state, node)));
@@ -113,7 +113,7 @@ async fn has_damage(
 /// could heal that disk later, so the build must read it while those parts can.
 pub(super) fn is_only_built_copy(state: &ClusterState, name: &str, source: &Source) -> bool {
     let Source::Snapshot { disk, .. } = source else { return false };
-    let volumes = &state.catalog().volumes;
+    let volumes = &state.catalog.volumes;
     let Some(operation) = volumes.get(name).and_then(|volume| volume.operation.as_ref()) else { return false };
     let mut snapshots = volumes.get(&disk.volume).into_iter().flat_map(|volume| volume.snapshots.values());
     let Some(snapshot) = snapshots.find(|it| it.parts.values().any(|part| part.disk.id == disk.id)) else {
@@ -128,6 +128,6 @@ pub(super) fn is_only_built_copy(state: &ClusterState, name: &str, source: &Sour
 
 /// Whether the volume's operation builds no disk for the copy on an online node, because that copy has failed.
 fn gets_no_disk(state: &ClusterState, name: &str, node: &str) -> bool {
-    let volume = state.catalog().volumes.get(name).filter(|volume| volume.copies.contains_key(node));
+    let volume = state.catalog.volumes.get(name).filter(|volume| volume.copies.contains_key(node));
     volume.and_then(|volume| volume.operation.as_ref()?.nodes.get(node)).is_some_and(|it| it.new_disk.is_none())
 }

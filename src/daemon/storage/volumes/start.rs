@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Writes the definition of a catalog volume and makes its disk ready. Does nothing for any other resource. The caller
 /// holds the resource's lock.
 pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestError> {
-    let is_listed = node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(name));
+    let is_listed = node.try_manager().is_some_and(|it| it.consensus().latest().catalog.volumes.contains_key(name));
     if !is_listed && volume_files::definition_path(node, name).is_none() {
         return Ok(());
     }
@@ -55,8 +55,8 @@ pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestE
     }
     let mut room = None;
     if let Some(pool) = &copy.disk.pool {
-        let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(VolumeError::Pool)?;
-        let (disk, volume) = (copy.disk.clone(), state.catalog().volumes.get(name));
+        let pool = PoolStorage::open(node.state_dir(), &state.catalog, pool).map_err(VolumeError::Pool)?;
+        let (disk, volume) = (copy.disk.clone(), state.catalog.volumes.get(name));
         room = volume.filter(|it| it.has_checksums()).map(|it| (pool.clone(), disk_bytes(it.size, true)));
         blocking(move || Ok(pool.activate(&disk)?)).await?;
     }
@@ -88,7 +88,7 @@ async fn state_that_allows_start(node: &Node, name: &str) -> Result<Arc<ClusterS
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let message = match node.try_manager().and_then(|manager| manager.current_state()) {
-            Some(state) if state.catalog().volumes.get(name).is_none_or(|it| it.may_run_on(node.name())) => {
+            Some(state) if state.catalog.volumes.get(name).is_none_or(|it| it.may_run_on(node.name())) => {
                 return Ok(state);
             }
             Some(_) => format!("{name} has no copy on this node, or an operation needs it stopped here"),
@@ -103,18 +103,18 @@ async fn state_that_allows_start(node: &Node, name: &str) -> Result<Arc<ClusterS
 
 /// The record of this node's copy, or of this node as a diskless host.
 pub(super) fn local_copy<'a>(state: &'a ClusterState, node: &Node, name: &str) -> Option<&'a VolumeCopy> {
-    state.catalog().volumes.get(name)?.host(node.name())
+    state.catalog.volumes.get(name)?.host(node.name())
 }
 
 /// Writes or withdraws the definition file. The caller holds the resource's lock.
 async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) -> Result<(), VolumeError> {
-    if let Some(volume) = state.catalog().volumes.get(name) {
+    if let Some(volume) = state.catalog.volumes.get(name) {
         left_disks::outdate(node, name, volume).await?;
     }
     let (state_dir, own_name) = (node.state_dir().to_owned(), node.name().to_owned());
     let (state, name) = (Arc::clone(state), name.to_owned());
     blocking(move || {
-        let volume = state.catalog().volumes.get(&name);
+        let volume = state.catalog.volumes.get(&name);
         match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {
             Some((volume, copy)) => {
                 // The in-sync set can still list the daemon that ran before the promotion.
@@ -123,10 +123,10 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
                     files::clear_promoted_alone(&state_dir, copy)?;
                 }
                 let text = definition::render(&state, &name, volume);
-                files::forget_former_minor(&state_dir, &own_name, &name, copy, state.catalog())?;
+                files::forget_former_minor(&state_dir, &own_name, &name, copy, &state.catalog)?;
                 files::install(&state_dir, &name, copy, &text)
             }
-            None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
+            None => files::uninstall(&state_dir, &own_name, &name, &state.catalog),
         }?;
         let is_stopped = volume.is_some_and(|it| it.host(&own_name).is_some() && !it.may_run_on(&own_name));
         if is_stopped { Ok(()) } else { files::clear_stopped(&state_dir, &name) }
@@ -155,11 +155,11 @@ pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), Vol
 
 /// Before the commit of a rename, makes the records of this node's disk valid under the new name too. Does nothing for any other operation.
 pub(super) async fn prepare_new_name(node: &Node, state: &ClusterState, name: &str) -> Result<(), VolumeError> {
-    let operation = state.catalog().volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let operation = state.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
     let Some(OperationKind::Rename { name: new }) = operation.map(|operation| &operation.kind) else { return Ok(()) };
     let _guard = node.resource_locks.acquire(new, Verb::Adjust, &ReplySink::discarding()).await;
     let state = node.try_manager().and_then(|manager| manager.current_state()).ok_or(VolumeError::NoQuorum)?;
-    if state.catalog().volumes.contains_key(new) {
+    if state.catalog.volumes.contains_key(new) {
         // Another volume has taken the name, so the rename will be undone.
         return Ok(());
     }
@@ -194,7 +194,7 @@ fn runs_on_replaced_disk(node: &Node, state: &ClusterState, name: &str) -> bool 
 /// Whether this node's copy is gone from the catalog, and its replica has yet to stop. The disk's removal waits for that too.
 fn runs_on_discarded_disk(node: &Node, state: &ClusterState, name: &str) -> bool {
     let Some(running) = node.find(name).filter(|_| local_copy(state, node, name).is_none()) else { return false };
-    let mut own = state.catalog().tombstones.values().filter(|it| it.node == node.name() && it.disk.volume == name);
+    let mut own = state.catalog.tombstones.values().filter(|it| it.node == node.name() && it.disk.volume == name);
     own.any(|tombstone| running.resource().volumes.iter().any(|it| it.disk.as_ref() == Some(&tombstone.disk.path)))
 }
 

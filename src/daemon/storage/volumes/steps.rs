@@ -145,7 +145,7 @@ pub(super) async fn perform(
 
 /// Fails a step before the commit if this node could not run the volume afterwards.
 fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<(), shimai_model::Error> {
-    let Some(volume) = state.catalog().volumes.get(&task.name) else { return Ok(()) };
+    let Some(volume) = state.catalog.volumes.get(&task.name) else { return Ok(()) };
     let size = match step {
         Step::BuildDisk { size, .. } | Step::ExtendDisk { size, .. } => *size,
         Step::InspectStoppedDisk { .. } => volume.size,
@@ -163,7 +163,7 @@ async fn require_links(task: &VolumeTask, state: &ClusterState, id: u64) -> Resu
     };
     loop {
         let (peers, state) = (running.status().await?.peers, task.manager()?.consensus().latest());
-        let operation = state.catalog().volume(name)?.operation.as_ref().filter(|it| it.id == id);
+        let operation = state.catalog.volume(name)?.operation.as_ref().filter(|it| it.id == id);
         let takes_part = |peer: &PeerStatus| operation.is_some_and(|it| it.nodes.contains_key(&peer.name));
         let Some(peer) = peers.into_iter().find(|it| it.connection < ConnectionState::Connected && takes_part(it))
         else {
@@ -188,7 +188,7 @@ pub(super) async fn in_pool<T: Send + 'static>(
     blocking(move || {
         let _guard = guard;
         let pool = disk.pool.as_ref().ok_or_else(|| VolumeError::Adopted { path: disk.path.clone() })?;
-        work(&PoolStorage::open(&state_dir, state.catalog(), pool)?, &disk)
+        work(&PoolStorage::open(&state_dir, &state.catalog, pool)?, &disk)
     })
     .await
 }
@@ -201,7 +201,7 @@ pub(super) async fn require_responsive_pool(
 ) -> Result<(), HungPool> {
     let pool = disk.pool.clone().unwrap_or_default();
     // The step reports an unknown pool.
-    let Ok(storage) = PoolStorage::open(node.state_dir(), state.catalog(), &pool) else { return Ok(()) };
+    let Ok(storage) = PoolStorage::open(node.state_dir(), &state.catalog, &pool) else { return Ok(()) };
     let (node, name) = (Arc::clone(node), pool.clone());
     let test = spawn_blocking(move || node.volumes.pool_calls.run(&name, clock::now(), || storage.await_test_write()));
     timeout(RESPONSE_TIMEOUT, test).await.ok().and_then(Result::ok).unwrap_or(Err(HungPool { pool }))
@@ -260,7 +260,7 @@ async fn build_once(
 ) -> Result<String, VolumeError> {
     let NewContents { operation, source, size, generation } = new;
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
-    let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
+    let is_multi_copy = state.catalog.volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
     let has_table = task.has_checksums(state);
     let is_only_copy = source_check::is_only_built_copy(state, &name, &source);
@@ -270,7 +270,7 @@ async fn build_once(
         _ => None,
     };
     let is_replace = |it: &&Volume| it.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
-    let replaced = state.catalog().volumes.get(&name).filter(is_replace).and_then(|it| it.copies.get(node.name()));
+    let replaced = state.catalog.volumes.get(&name).filter(is_replace).and_then(|it| it.copies.get(node.name()));
     // Such a copy has reported any writes that it has from outside the cluster, and the operator has chosen to replace it.
     let given_up = replaced.filter(|copy| copy.backlog.old_data.is_some()).map(|copy| copy.disk.id);
     let replaced = replaced.map(|copy| copy.disk.clone());
@@ -287,7 +287,7 @@ async fn build_once(
             let percent = (written.saturating_mul(100) / size.max(1)).min(100);
             node.volumes.build_percents.lock().insert(name.clone(), u8::try_from(percent).unwrap_or(100));
             let state = states.current();
-            let is_wanted = state.catalog().volumes.get(&name).is_some_and(|volume| match operation {
+            let is_wanted = state.catalog.volumes.get(&name).is_some_and(|volume| match operation {
                 Some(id) => volume.operation.as_ref().is_some_and(|it| it.id == id),
                 None => volume.copies.get(node.name()).is_some_and(|copy| copy.disk.id == disk.id),
             });
@@ -324,8 +324,7 @@ pub(super) async fn extend(
         return in_pool(&task.node, state, disk, move |pool, disk| Ok(pool.extend(disk, disk_bytes(size, has_table))?))
             .await;
     }
-    let has_table =
-        has_table && !state.catalog().volume(&task.name)?.options.contains_key(catalog::CHECKSUM_DISK_OPTION);
+    let has_table = has_table && !state.catalog.volume(&task.name)?.options.contains_key(catalog::CHECKSUM_DISK_OPTION);
     blocking(move || {
         let (path, needed) = (&disk.path, adopted_disk_bytes(&disk, size, has_table));
         match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
@@ -348,7 +347,7 @@ pub(super) async fn confirm_stopped(node: &Node, state: &ClusterState, name: &st
         return Err(Unfinished::Waiting);
     }
     // The operation can be committed while this node is down, and `cluster promote --alone` must know that.
-    let operation = state.catalog().volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let operation = state.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
     let Some(command) = operation.map(|operation| operation.kind.command()) else { return Ok(()) };
     let (state_dir, name) = (node.state_dir().to_owned(), name.to_owned());
     // The marker only feeds a warning, and a full disk must not keep `volume delete` from freeing space.
@@ -385,7 +384,7 @@ pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResou
 }
 
 async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Result<(), Unfinished> {
-    let volume = state.catalog().volume(name)?;
+    let volume = state.catalog.volume(name)?;
     // Such a copy has room for the new size when it connects again.
     let is_left_out = |node: &str| {
         let is_lost = !catalog::is_online(state, node) && !catalog::is_in_sync(state, name, node);

@@ -58,7 +58,7 @@ pub(super) async fn examine_kept_copy(task: &VolumeTask, state: &ClusterState) -
 
 /// The type of the file system that a restore has written, if this node has a disk that shows it.
 pub(crate) async fn restored_type(node: &Node, state: &ClusterState, name: &str) -> Option<&'static str> {
-    let copy = state.catalog().volumes.get(name)?.copies.get(node.name())?;
+    let copy = state.catalog.volumes.get(name)?.copies.get(node.name())?;
     if !catalog::is_in_sync(state, name, node.name()) || !catalog::has_typed_mount(state, name) {
         return None;
     }

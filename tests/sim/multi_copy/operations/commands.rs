@@ -148,7 +148,7 @@ impl Invocation {
 
     /// The request that `operation cancel` names: the latest that runs.
     pub(super) fn cancelled<'a>(&self, state: &'a ClusterState) -> Option<&'a RequestRecord> {
-        state.catalog().requests.iter().rfind(|it| self.command == Command::Cancel && it.ended.is_none())
+        state.catalog.requests.iter().rfind(|it| self.command == Command::Cancel && it.ended.is_none())
     }
 
     fn replaces(&self) -> Option<String> {
@@ -214,7 +214,7 @@ impl Invocation {
             .record;
         let mut request = AwaitedRequest::new(edit, self.volume, Some(self.node), &goal);
         request.id = id;
-        Ok(WaitingCommand { invocation: self.clone(), request, base: edit.state.catalog().version })
+        Ok(WaitingCommand { invocation: self.clone(), request, base: edit.state.catalog.version })
     }
 }
 

@@ -46,10 +46,10 @@ impl History {
             Command::AttachOnly => node.as_deref() == Some(invocation.node),
             _ => cancelled.is_some_and(|it| it.volume.is_none() && it.object == *node),
         };
-        let evacuations = state.catalog().requests.iter().filter(|it| it.volume.is_none() && is_ended(&it.object));
+        let evacuations = state.catalog.requests.iter().filter(|it| it.volume.is_none() && is_ended(&it.object));
         self.cancelled.extend(evacuations.chain(cancelled).map(|it| it.id));
         if let (Command::CloneSnapshot, Some(operation)) = (invocation.command, request.operation()) {
-            let source = &state.catalog().volumes[invocation.source].snapshots[&invocation.snapshot];
+            let source = &state.catalog.volumes[invocation.source].snapshots[&invocation.snapshot];
             self.images.insert(operation.id, self.images[&source.id].clone());
         }
     }
@@ -95,7 +95,7 @@ impl Simulation {
         let is_blank = |Backlog { old_data, is_late, .. }: &Backlog| old_data.is_some() || *is_late;
         self.ledger.may_resync_all |= new.is_some_and(|it| it.copies.values().any(|copy| is_blank(&copy.backlog)));
         if self.resource != self.resources()[0]
-            && state.catalog().volumes.values().filter(|it| it.operation.is_some()).count() > 1
+            && state.catalog.volumes.values().filter(|it| it.operation.is_some()).count() > 1
         {
             self.count("transactions during two operations");
         }
@@ -151,11 +151,11 @@ impl Simulation {
         let name = self.resource;
         let is_requested = |command: Command| {
             let mut requests = state
-                .catalog()
+                .catalog
                 .requests
                 .iter()
                 .filter(|it| it.command == command.name() && it.volume.as_deref() == Some(name));
-            requests.any(|it| before.catalog().request(it.id).is_none_or(|it| it.ended.is_none()))
+            requests.any(|it| before.catalog.request(it.id).is_none_or(|it| it.ended.is_none()))
         };
         let Some(new) = self.volume_in(state) else {
             if !is_requested(Command::Delete) {
@@ -185,7 +185,7 @@ impl Simulation {
     /// O4: a node deletes only a disk with a tombstone, and a former copy only while another has the data.
     pub(super) fn check_removal(&mut self, host: HostId, disk: &Disk) {
         let state = Arc::clone(self.log.state());
-        if self.disk(host, disk.id).is_some() && !state.catalog().tombstones.contains_key(&disk.id) {
+        if self.disk(host, disk.id).is_some() && !state.catalog.tombstones.contains_key(&disk.id) {
             self.fail("O4", format_args!("{} deletes the disk {}, which has no tombstone", NAMES[host], disk.id));
         }
         if let Some(Successor::Copies { volume, .. }) = catalog::successor_of(&state, disk) {
@@ -201,7 +201,7 @@ impl Simulation {
     pub(super) fn check_reply(&mut self, command: &WaitingCommand, seen: &ClusterState, has_succeeded: bool) {
         let WaitingCommand { invocation, request, base } = command;
         let effect = request.operation().map(|operation| self.history.effects.get(&operation.id).copied());
-        let since = || self.log.states().filter(|state| state.catalog().version > *base);
+        let since = || self.log.states().filter(|state| state.catalog.version > *base);
         let mut lifetime = since().map_while(|state| Some((state, self.volume_in(state)?)));
         let is_deleted = since().any(|state| self.volume_in(state).is_none());
         let (node, snapshot) = (invocation.node, &invocation.snapshot);
@@ -233,7 +233,7 @@ impl Simulation {
             (_, _, Some(Some(false))) => !has_succeeded,
             (Command::Delete, ..) => has_succeeded && is_deleted,
             (Command::Evacuate, true, _) => {
-                since().any(|it| it.catalog().volumes.values().all(|volume| volume.host(node).is_none()))
+                since().any(|it| it.catalog.volumes.values().all(|volume| volume.host(node).is_none()))
             }
             (Command::Evacuate, false, _) => is_cancelled,
             (command, ..) if command != Command::DeleteSnapshot && request.record.goal == Goal::Saved => has_succeeded,
@@ -274,7 +274,7 @@ impl Simulation {
 
     /// O2: describes the operation that has not ended.
     pub(super) fn unfinished_operation(&self) -> Option<String> {
-        let operation = self.log.state().catalog().volumes.values().find_map(|volume| volume.operation.as_ref());
+        let operation = self.log.state().catalog.volumes.values().find_map(|volume| volume.operation.as_ref());
         let has_proposals = self.hosts.iter().any(|host| !host.tasks.proposals.is_empty());
         let unfinished = operation.map(|it| format!("the operation of {} does not end", it.kind.command()));
         unfinished.or_else(|| has_proposals.then(|| "the transactions do not end".into()))
@@ -282,7 +282,7 @@ impl Simulation {
 
     /// O2: describes a request that has not ended.
     pub(super) fn unfinished_request(&self) -> Option<String> {
-        let running = self.log.state().catalog().requests.iter().find(|it| it.ended.is_none());
+        let running = self.log.state().catalog.requests.iter().find(|it| it.ended.is_none());
         let waiting = self.hosts.iter().find_map(|host| host.tasks.waiting.first());
         let command = running.map(|it| it.command.as_str()).or(waiting.map(|it| it.invocation.command.name()));
         command.map(|command| format!("{command} does not end")).or_else(|| self.unfinished_operation())
@@ -309,19 +309,19 @@ impl Simulation {
                 return Some(format!("{node} keeps a dead thread"));
             }
             let listed = BTreeSet::from_iter(
-                state.catalog().disks().filter(|it| it.0 == node && it.1.volume == self.resource).map(|it| it.1.id),
+                state.catalog.disks().filter(|it| it.0 == node && it.1.volume == self.resource).map(|it| it.1.id),
             );
             if listed != host.pool.others.keys().copied().chain(host.pool.selected).collect() {
                 return Some(format!("{node} has other disks than the catalog lists"));
             }
         }
         match volume {
-            _ if !state.catalog().tombstones.is_empty() => Some("a tombstone stays".into()),
+            _ if !state.catalog.tombstones.is_empty() => Some("a tombstone stays".into()),
             Some(it) if it.attachment.is_none() && !it.temporary_hosts.is_empty() => {
                 Some("the host of an attachment stays".into())
             }
             Some(_) => self.recovery_blocker().map(str::to_owned),
-            None if !state.catalog().volumes.is_empty() => None,
+            None if !state.catalog.volumes.is_empty() => None,
             None => remains(state, self.resource).map(|what| format!("the deleted volume leaves {what}")),
         }
     }

@@ -88,7 +88,7 @@ impl Simulation {
         nodes.into_iter().find_map(|node| {
             catalog::host_moves(state, node).filter(|(_, it)| matches!(it, HostMove::Due)).find_map(|(name, _)| {
                 // A device that cannot wait undoes each conversion. The daemon then pauses, and names that as the obstacle.
-                let volume = &state.catalog().volumes[name];
+                let volume = &state.catalog.volumes[name];
                 let cannot_convert =
                     !volume.is_multi_copy && volume.attachment.is_some() && !self.profile.converts_in_place;
                 if cannot_convert && volume.failure.is_some() && catalog::is_in_sync(state, name, node) {

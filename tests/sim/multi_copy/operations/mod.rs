@@ -100,7 +100,7 @@ pub(super) struct VolumeTasks {
 
 impl Simulation {
     fn volume_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Volume> {
-        state.catalog().volumes.get(self.resource)
+        state.catalog.volumes.get(self.resource)
     }
 
     /// The selected volume in the committed state.

@@ -28,7 +28,7 @@ impl Simulation {
     /// Replaces a command that has no object with one that creates it.
     fn fitting_command(&mut self, command: Command) -> Command {
         use Command as C;
-        let volumes = &self.log.state().catalog().volumes;
+        let volumes = &self.log.state().catalog.volumes;
         match (command, volumes.get(self.resource), volumes.get(self.other_volume())) {
             (_, None, Some(source)) if self.rng.chance(700) => {
                 if source.snapshots.is_empty() {
@@ -107,7 +107,7 @@ impl Simulation {
 
     /// Draws arguments that usually fit the volume.
     pub(super) fn draw_arguments(&mut self, command: Command) -> Invocation {
-        let (source, volumes) = (self.other_volume(), &self.log.state().catalog().volumes);
+        let (source, volumes) = (self.other_volume(), &self.log.state().catalog.volumes);
         let (rng, volume, all) = (&mut self.rng, volumes.get(self.resource), &NAMES[..self.hosts.len()]);
         let [node, old] = [!matches!(command, Command::AddCopy | Command::AddDiskless | Command::ReplaceCopy), true]
             .map(|needs_copy| {

@@ -51,7 +51,7 @@ impl Simulation {
     pub(super) fn settle_proposal(&mut self, host: HostId, state: &ClusterState) {
         let tasks = &mut self.hosts[host].tasks;
         let Some(proposal) = tasks.proposals.front_mut() else { return };
-        if let Some(attempt) = proposal.attempt.take_if(|it| state.catalog().has_applied(it.id)) {
+        if let Some(attempt) = proposal.attempt.take_if(|it| state.catalog.has_applied(it.id)) {
             tasks.proposals.pop_front();
             tasks.waiting.extend(attempt.command);
         } else if proposal.attempt.take_if(|it| !catalog::can_apply(state, &it.entry)).is_some() {

@@ -149,7 +149,7 @@ fn recover(sim: &mut Simulation) {
     }
     repeat_while(sim, &[C::Storing], |sim| restricted_nodes(sim.log.state()).next().is_some());
     wait_for(sim, "O2", |sim| {
-        let mut snapshots = sim.log.state().catalog().volumes.values().flat_map(|it| it.snapshots.values());
+        let mut snapshots = sim.log.state().catalog.volumes.values().flat_map(|it| it.snapshots.values());
         snapshots.any(|it| it.for_clone.is_some()).then_some("the snapshot for a clone stays")
     });
     let repairs = [C::Evacuate, C::ReplaceCopy, C::ReplaceDisk, C::RemoveCopy, C::Detach];

@@ -50,7 +50,7 @@ impl Simulation {
                 let invocation = Invocation { snapshot: name, ..sim.draw_arguments(Command::CloneSnapshot) };
                 sim.submit_command(host, invocation);
             });
-        } else if !state.catalog().volumes.contains_key(&clone.name) {
+        } else if !state.catalog.volumes.contains_key(&clone.name) {
             self.update_volume(host, move |edit, volume| drop(catalog::delete_snapshot(edit, volume, &name)));
         }
     }

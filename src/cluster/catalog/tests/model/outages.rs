@@ -40,7 +40,7 @@ impl History {
     }
 
     pub(super) fn check(&mut self, state: &ClusterState) {
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             for (node, copy) in volume.copies.iter().filter(|(node, _)| is_in_sync(state, name, node)) {
                 let has_room = self.sizes.get(&copy.disk.id).is_some_and(|size| *size >= volume.size);
                 assert!(has_room && !volume.is_unprepared(node), "A1: {name} is in sync on {node}: {copy:?}");
@@ -52,7 +52,7 @@ impl History {
     }
 
     fn check_grants(&mut self, state: &ClusterState) {
-        for (name, volume) in &state.catalog().volumes {
+        for (name, volume) in &state.catalog.volumes {
             let Some(record) = state.grants.record(name) else { continue };
             let has_restarted = |epoch| epoch < record.epoch && record.holder.is_none();
             assert!(!self.lost_grants.remove(&volume.id).is_some_and(has_restarted), "A3: {name} has lost its holder");
@@ -76,7 +76,7 @@ impl Model {
                 self.cluster.as_holder(name, drop);
             }
             // The node may only be cut off from the cluster, and still replicate.
-            2 if self.cluster.state.catalog().volumes.get(name).is_some_and(|it| it.is_unprepared(node)) => {
+            2 if self.cluster.state.catalog.volumes.get(name).is_some_and(|it| it.is_unprepared(node)) => {
                 self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
             }
             4 => self.restart_record_during_outage(name),

@@ -309,11 +309,11 @@ impl Model {
     fn draw_word(&self, kind: &str, volume: &str, random: &mut Random) -> String {
         let state = &self.cluster.state;
         let configuration = state.configuration().unwrap();
-        let record = state.catalog().volumes.get(volume);
+        let record = state.catalog.volumes.get(volume);
         let is_host = |node: &&str| record.is_some_and(|it| it.host(node).is_some());
         let is_idle = |node: &&str| self.machines.get(*node).is_none_or(|it| it.running.is_empty());
         match kind {
-            "volume2" => random.name(state.catalog().volumes.keys().map(String::as_str), "data"),
+            "volume2" => random.name(state.catalog.volumes.keys().map(String::as_str), "data"),
             "node" => random.name(NODE_NAMES, ""),
             "host" => random.name(NODE_NAMES.into_iter().filter(is_host), "a"),
             "spare" => random.name(NODE_NAMES.into_iter().filter(|node| !is_host(node)), "d"),

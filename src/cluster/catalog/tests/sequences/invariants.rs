@@ -103,7 +103,7 @@ fn gives_up(line: &Line, name: &str, asset: &Asset) -> bool {
 
 impl Model {
     pub(super) fn observe(&self) -> Observation {
-        let volumes = &self.cluster.state.catalog().volumes;
+        let volumes = &self.cluster.state.catalog.volumes;
         let mut assets = BTreeSet::new();
         for (name, volume) in volumes {
             assets.extend(self.assets_of(name, volume).into_iter().map(|asset| (name.clone(), asset)));

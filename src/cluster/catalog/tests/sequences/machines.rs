@@ -137,7 +137,7 @@ impl Model {
         self.machine(node).is_gone = false;
         self.commit_step(|edit| {
             let state = edit.state;
-            for (name, volume) in &state.catalog().volumes {
+            for (name, volume) in &state.catalog.volumes {
                 for attachment in volume.attachments().filter(|it| it.node == node) {
                     end_attachment(edit, name, attachment.id, Some("the node has restarted"));
                 }
@@ -166,7 +166,7 @@ impl Model {
 
     fn close_files(&mut self, name: &str, node: &str) {
         let disks = &mut self.machines.get_mut(node).unwrap().disks;
-        let copy = self.cluster.state.catalog().volumes.get(name).and_then(|it| it.copies.get(node));
+        let copy = self.cluster.state.catalog.volumes.get(name).and_then(|it| it.copies.get(node));
         if let Some(id) = copy.map(|it| it.disk.id).filter(|id| disks.get(id).is_some_and(|it| it.is_unlinked)) {
             disks.remove(&id);
             self.closed_files.insert(id);
@@ -175,7 +175,7 @@ impl Model {
 
     /// The guest of a migratable attachment writes, on the target of its migration if there is one.
     fn let_guest_write(&mut self, name: &str) -> bool {
-        let volume = self.cluster.state.catalog().volumes.get(name);
+        let volume = self.cluster.state.catalog.volumes.get(name);
         let guest = volume.and_then(|it| it.incoming().or(it.attachment.as_ref()));
         let Some(id) = guest.filter(|it| it.device.is_some() && self.is_up(&it.node)).map(|it| it.id) else {
             return false;
@@ -209,7 +209,7 @@ impl Model {
                 return Ok(());
             }
         }
-        let volumes = self.cluster.state.catalog().volumes.iter();
+        let volumes = self.cluster.state.catalog.volumes.iter();
         let failures = Vec::from_iter(volumes.filter_map(|(name, it)| Some((name, &it.failure.as_ref()?.reason))));
         Err(Invariant::ClusterSettles.violated(format!("it still works after {PASSES_MAX} passes: {failures:?}")))
     }
@@ -317,7 +317,7 @@ impl Model {
         let kind = Kind::of(state.configuration().unwrap(), service).unwrap_or(Kind::Other);
         match &kind {
             Kind::Volume(name) => {
-                let volume = state.catalog().volumes.get(name).filter(|it| it.host(node).is_some());
+                let volume = state.catalog.volumes.get(name).filter(|it| it.host(node).is_some());
                 let has_disk = |copy: &VolumeCopy| machine.disks.contains_key(&copy.disk.id);
                 if !volume.is_some_and(|it| it.copies.get(node).is_none_or(has_disk)) {
                     return Ok(code::FAILED);
@@ -370,7 +370,7 @@ impl Model {
 
     /// The disk of a node's copy, if the machine has it.
     fn disk(&self, name: &str, node: &str) -> Option<Contents> {
-        let copy = self.cluster.state.catalog().volumes.get(name)?.copies.get(node)?;
+        let copy = self.cluster.state.catalog.volumes.get(name)?.copies.get(node)?;
         self.machines[node].disks.get(&copy.disk.id).copied()
     }
 

@@ -24,7 +24,7 @@ impl Model {
                 has_changed |= self.check_parts(&name, node);
             }
         }
-        for name in Vec::from_iter(self.cluster.state.catalog().volumes.keys().cloned()) {
+        for name in Vec::from_iter(self.cluster.state.catalog.volumes.keys().cloned()) {
             has_changed |= self.replicate(&name);
             has_changed |= self.serve_requests(&name);
             has_changed |= self.serve_devices(&name);
@@ -56,7 +56,7 @@ impl Model {
 
     /// The disk of a copy whose replica runs.
     pub(super) fn open_disk(&self, name: &str, node: &str) -> Option<DiskId> {
-        let id = self.cluster.state.catalog().volumes.get(name)?.copies.get(node)?.disk.id;
+        let id = self.cluster.state.catalog.volumes.get(name)?.copies.get(node)?.disk.id;
         self.machines.get(node).filter(|it| it.replica(name).is_some() && it.disks.contains_key(&id)).map(|_| id)
     }
 
@@ -90,7 +90,7 @@ impl Model {
 
     fn check_parts(&mut self, name: &str, node: &str) -> bool {
         let state = &self.cluster.state;
-        let Some(volume) = state.catalog().volumes.get(name).filter(|_| is_online(state, node)) else { return false };
+        let Some(volume) = state.catalog.volumes.get(name).filter(|_| is_online(state, node)) else { return false };
         let own = volume.snapshots.values().flat_map(Snapshot::disks).filter(|(it, _)| *it == node);
         let presence = own.map(|(_, disk)| (disk.id, self.machines[node].disks.contains_key(&disk.id))).collect();
         !due_part_changes(state, name, node, &presence).is_empty()
@@ -106,7 +106,7 @@ impl Model {
 
     pub(super) fn transfer_snapshots(&mut self) -> bool {
         let mut transfers = Vec::new();
-        for (name, volume) in &self.cluster.state.catalog().volumes {
+        for (name, volume) in &self.cluster.state.catalog.volumes {
             for snapshot in volume.snapshots.values().filter(|it| self.nodes_with_part(it).any(|it| self.is_up(it))) {
                 let incoming = snapshot.incoming.iter().filter(|(node, _)| is_online(&self.cluster.state, node));
                 transfers.extend(incoming.map(|(node, disk)| (name.clone(), node.clone(), disk.id)));

@@ -36,13 +36,13 @@ fn refused(refusal: GrantRefusal) -> Result<(), Refusal> {
 #[test]
 fn cluster_without_multi_copy_volumes_stores_no_new_key() {
     let mut state = ClusterState::default();
-    assert_eq!(serde_json::to_string(&state.grants).unwrap(), r#"{"records":{}}"#);
+    assert_eq!(serde_json::to_value(&state).unwrap()["grants"].to_string(), r#"{"records":{}}"#);
     assert_eq!(state.required_level(), 0);
     let mut edit = Edit::new(&state, Timestamp(0), 1);
     edit.change_grant("data", GrantChange::Seed { nodes: names("a b"), generation: 8 });
     let entry = edit.into_entry(1, "a").unwrap();
     state.apply(LeaderId::default(), &entry).unwrap();
-    let json = serde_json::to_string(&(StoredEntry::from(entry), &state.grants)).unwrap();
+    let json = serde_json::to_string(&(StoredEntry::from(entry), &state)).unwrap();
     assert!(!json.contains("copies"), "{json}");
 }
 
@@ -63,7 +63,7 @@ fn from_level_3_only_the_last_holder_is_granted_outside_the_in_sync_set() {
         sample.restart("a");
     };
     let mut sample = held_by_a("a b c", 1, "a b");
-    sample.state.grants.set_level(2);
+    sample.state.level = 2;
     drop_holder(&mut sample);
     assert_eq!(sample.grant_to("a"), not_counted("a"), "an old log is applied as it was");
 
@@ -270,7 +270,7 @@ fn stored_entries_apply_and_give_the_stored_record() {
     carrier("#catalog", &fixture["transaction"]).apply_to(&mut state, by).unwrap().unwrap();
     let grantee = Grantee { node: "alpha".into(), incarnation };
     let grant = GrantEntry::Grant { grantee, after: 1, generations: BTreeMap::new(), judged: None };
-    state.grants.apply(by, "data", &grant, |_| Some(incarnation)).unwrap();
+    state.grants.apply(by, "data", &grant, state.level, |_| Some(incarnation)).unwrap();
     for entry in fixture["entries"].as_array().unwrap() {
         carrier("#copies", entry).apply_to(&mut state, by).unwrap().unwrap();
     }

@@ -36,7 +36,7 @@ impl Fixture {
 
     fn apply_by(&mut self, by: LeaderId, entry: GrantEntry) -> Result<(), GrantRefusal> {
         let before = self.ledger.clone();
-        let result = self.ledger.apply(by, "data", &entry, |node| self.incarnations.get(node).copied());
+        let result = self.ledger.apply(by, "data", &entry, 0, |node| self.incarnations.get(node).copied());
         assert!(result.is_ok() || self.ledger == before, "a refused entry has changed something: {entry:?}");
         result
     }

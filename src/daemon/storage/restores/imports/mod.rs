@@ -135,7 +135,7 @@ impl Import {
         let name = &self.name.volume;
         let device = AttachedDevice::new(self.node.run_dir(), &self.name.to_string())
             .map_err(|error| Error::new(error.to_string()))?;
-        let volume = membership::manager(&self.node).await?.consensus().latest().catalog().volume(name)?.clone();
+        let volume = membership::manager(&self.node).await?.consensus().latest().catalog.volume(name)?.clone();
         let connecting = boxed(primary::connect(Arc::clone(&self.node), self.primary.clone(), name.clone()));
         let relay = SingleConnection::start(socket, volume.size, self.export(), connecting)
             .map_err(|error| self.connection_error(&error))?;
@@ -175,7 +175,7 @@ impl Import {
         let record_id = |volume: &Volume| volume.restore.as_ref().map(|it| it.id);
         let has_ended = async {
             let id = Some(self.name.id);
-            states.wait_for(|state| state.catalog().volumes.get(name).and_then(record_id) != id).await.is_ok()
+            states.wait_for(|state| state.catalog.volumes.get(name).and_then(record_id) != id).await.is_ok()
         };
         tokio::select! {
             _ = has_ended => {}

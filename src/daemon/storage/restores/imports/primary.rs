@@ -45,7 +45,7 @@ impl member_calls::Call for Question {
 pub(super) async fn ask(node: &Node, name: &str, question: &Question) -> Result<(String, u64), Error> {
     let manager = membership::manager(node).await?;
     let state = manager.caught_up_state().await?;
-    state.catalog().volume(name)?;
+    state.catalog.volume(name)?;
     let Some(primary) = catalog::holder(&state, name) else {
         return Err(Error::of(ErrorKind::Unavailable, format!("{name} has no Primary")).next(format!("why {name}")));
     };
