@@ -2,10 +2,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shimai::cluster::address::{Hardware, frames};
+use shimai::cluster::address::{MacAddress, frames};
 
 fuzz_target!(|input: &[u8]| {
-    let (own, other) = (Hardware([2; 6]), Hardware([4; 6]));
+    let (own, other) = (MacAddress([2; 6]), MacAddress([4; 6]));
     for address in ["192.0.2.1", "2001:db8::1"] {
         let address = address.parse().expect("the constant is a valid address");
         let _ = frames::claim(address, own, input);

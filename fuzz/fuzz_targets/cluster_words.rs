@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use shimai::cluster::commands;
-use shimai::cluster::commands::policy::Wishes;
+use shimai::cluster::commands::policy::Preferences;
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::status::Status;
 
@@ -17,7 +17,7 @@ fuzz_target!(|input: &[u8]| {
     let _ = commands::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
     let served =
         commands::load(&nodes, "resource create web Dummy").expect("the resource command is valid").configuration;
-    if let Some(change) = Wishes::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
+    if let Some(change) = Preferences::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
         assert_eq!(commands::check(&change.configuration), Ok(()), "a change made by a policy must be valid");
     }
     let mut importer = commands::foreign::Importer::default();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use libfuzzer_sys::fuzz_target;
 use shimai::metadata::flags::DeviceFlags;
 use shimai::model::generation_id::GenerationId;
-use shimai::model::member::{Charter, Incarnation, Introduction};
+use shimai::model::member::{Incarnation, Introduction, MembershipEpoch};
 use shimai::replica::digests::NamedHash;
 use shimai::replica::event::{Command, Event};
 use shimai::replica::settings::{Congestion, Fencing, OnCongestion};
@@ -80,11 +80,12 @@ fn configured(options: u16) -> Host {
     let disks = settings.volumes.iter().map(|_| disk()).collect();
     let mut host = Host::new(settings, disks);
     if has(10) {
-        let (charter, incarnation) = (Charter { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
+        let (membership_epoch, incarnation) =
+            (MembershipEpoch { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
         let (resource, node) = ("data".into(), "alice".into());
-        let own = Introduction { charter, resource, node, incarnation, epoch: None, floor: 1 };
+        let own = Introduction { membership_epoch, resource, node, incarnation, epoch: None, floor: 1 };
         let precedence = Precedence::Generations;
-        host.handle(Event::Acquainted(vec![Expectation {
+        host.handle(Event::Expectations(vec![Expectation {
             own,
             peer: "bob".into(),
             latest: None,

@@ -23,17 +23,22 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use serde::{Deserialize, Serialize};
-use shimai::cluster::agents::Answer;
+use shimai::cluster::agents::AgentResult;
 use shimai::cluster::commands;
-use shimai::cluster::controller::volumes::{Facts, Order, Volume, Word};
-use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Force, Reign, Sight};
-use shimai::cluster::execution::Demand;
+use shimai::cluster::controller::volumes::{Order, ReplicaStatus, VolumeStatus};
+use shimai::cluster::controller::{
+    Action, Contact, Controller, DeclinedStep, Event, ForceRequest, LeaderTerm, MembershipView,
+};
+use shimai::cluster::execution::NodeRequest;
 use shimai::cluster::execution::in_flight::{InFlight, LatestTransition};
-use shimai::cluster::grants::{self, Renewal, Timing};
+use shimai::cluster::grants::{self, LeaseTiming, Renewal};
 use shimai::cluster::scheduler::effective;
 use shimai::cluster::state::stored::StoredEntry;
-use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
-use shimai::cluster::status::{Moment, code};
+use shimai::cluster::state::{
+    ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, MembershipEpoch, Revision,
+};
+use shimai::cluster::status::{Timestamp, code};
+use shimai::model::replica_event::ReplicaEvent;
 use shimai::model::time::Instant;
 use shimai_fuzz::script::{Step, steps};
 
@@ -56,11 +61,11 @@ const STEPS_MAX: usize = 64;
 enum Message {
     Entry(StoredEntry),
     Renewal(Renewal),
-    Renewed(grants::Answer),
-    Demand(Demand),
-    Declined(Declined),
+    Renewed(grants::RenewalReply),
+    Demand(NodeRequest),
+    Declined(DeclinedStep),
     InFlight(LatestTransition, Vec<InFlight>),
-    Force(Force),
+    Force(ForceRequest),
 }
 
 struct Node {
@@ -68,7 +73,7 @@ struct Node {
     start: Incarnation,
     state: Arc<ClusterState>,
     now: Instant,
-    disk: Facts,
+    disk: ReplicaStatus,
     /// The serialized messages in transit.
     messages: VecDeque<Vec<u8>>,
     /// Pending results from agents and disks.
@@ -103,29 +108,30 @@ fn damage(text: &mut Vec<u8>, how: &[u8]) {
 impl Node {
     fn begin() -> Self {
         let start = Incarnation { counter: 1, random: 1 };
-        let volume = Volume { has_disk: true, is_consistent: true, generation: Some(8), ..Volume::default() };
+        let volume =
+            VolumeStatus { has_disk: true, is_consistent: true, generation: Some(8), ..VolumeStatus::default() };
         let mut node = Self {
-            controller: Controller::new(NODE.into(), start, Timing::ORDINARY, true),
+            controller: Controller::new(NODE.into(), start, LeaseTiming::ORDINARY, true),
             start,
             state: Arc::default(),
             now: Instant::from_nanos(1),
-            disk: Facts { volumes: BTreeMap::from([(0, volume)]), ..Facts::default() },
+            disk: ReplicaStatus { volumes: BTreeMap::from([(0, volume)]), ..ReplicaStatus::default() },
             messages: VecDeque::new(),
             events: VecDeque::new(),
         };
         let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
         let member = Member { number: 1, kind, addresses, fingerprint, incarnation: None };
-        node.follow(&Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } });
+        node.follow(&Entry::Found { name: "demo".into(), membership_epoch: MembershipEpoch { number: 1, random: 1 } });
         node.follow(&Entry::Admit { node: NODE.into(), member });
         let change =
             commands::load(&effective::written(&node.state), SERVICES).expect("the service commands are valid");
         let (by, sentence, configuration) = (String::new(), String::new(), change.configuration);
         node.follow(&Entry::Configure {
             from: 0,
-            revision: Revision { number: 0, at: Moment(0), by, sentence, configuration },
+            revision: Revision { number: 0, at: Timestamp(0), by, sentence, configuration },
         });
         node.follow(&Entry::Start { node: NODE.into(), incarnation: start });
-        node.tell(Event::Reign(Some(Reign { number: 1, id: LEADER, since: node.now })));
+        node.tell(Event::Leadership(Some(LeaderTerm { number: 1, id: LEADER, since: node.now })));
         node.settle();
         node
     }
@@ -141,7 +147,7 @@ impl Node {
             Ok(Message::Entry(entry)) => entry.decode(&self.state).iter().for_each(|entry| self.follow(entry)),
             Ok(Message::Renewal(renewal)) => self.tell(Event::Renewal(renewal)),
             Ok(Message::Renewed(answer)) => self.tell(Event::Renewed(answer)),
-            Ok(Message::Demand(demand)) => self.tell(Event::Demand(demand)),
+            Ok(Message::Demand(request)) => self.tell(Event::Request(request)),
             Ok(Message::Declined(declined)) => self.tell(Event::Declined(declined)),
             Ok(Message::InFlight(asked, in_flight)) => {
                 self.tell(Event::InFlight { asked, node: NODE.into(), in_flight })
@@ -163,12 +169,12 @@ impl Node {
 
     fn settle(&mut self) {
         loop {
-            let contacts = BTreeMap::from([(NODE.into(), Contact { heard: self.now, start: Some(self.start) })]);
-            self.tell(Event::Look(Sight {
-                charter: self.state.charter,
+            let contacts = BTreeMap::from([(NODE.into(), Contact { received_at: self.now, start: Some(self.start) })]);
+            self.tell(Event::Poll(MembershipView {
+                membership_epoch: self.state.membership_epoch,
                 has_quorum: true,
                 contacts,
-                ..Sight::default()
+                ..MembershipView::default()
             }));
             let Some(event) = self.events.pop_front() else { return };
             self.tell(event);
@@ -177,25 +183,27 @@ impl Node {
 
     fn tell(&mut self, event: Event<'_>) {
         let mut actions = Vec::new();
-        let date = Moment(self.now.as_nanos() / 1_000_000_000);
+        let date = Timestamp(self.now.as_nanos() / 1_000_000_000);
         self.controller.handle((self.now, date), &self.state, event, &mut actions);
         actions.into_iter().for_each(|action| self.perform(action));
     }
 
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Insist(entry) | Action::Propose(entry) => self.say(&Message::Entry((*entry).into())),
+            Action::ProposeUntilCommitted(entry) | Action::Propose(entry) => self.say(&Message::Entry((*entry).into())),
             Action::Grant { resource, entry } => self.say(&Message::Entry(Entry::Grant { resource, entry }.into())),
             Action::Renew(renewal) => self.say(&Message::Renewal(renewal)),
             Action::Answer { answer, .. } => self.say(&Message::Renewed(answer)),
-            Action::Demand { demand, .. } => self.say(&Message::Demand(demand)),
+            Action::Request { request, .. } => self.say(&Message::Demand(request)),
             Action::Decline(declined) => self.say(&Message::Declined(declined)),
             Action::Inquire(_, asked) => self.say(&Message::InFlight(asked, self.controller.in_flight(self.now))),
             Action::Confirm(round) => self.events.push_back(Event::Confirmed { round, is_confirmed: true }),
-            Action::Run { number, .. } => self.events.push_back(Event::Ended { number, answer: Answer::of(code::OK) }),
+            Action::Run { number, .. } => {
+                self.events.push_back(Event::Ended { number, answer: AgentResult::of(code::OK) })
+            }
             Action::Order { ticket, resource, order } => {
                 if self.obey(order) {
-                    self.events.push_back(Event::Word(Word::Facts { resource, facts: self.disk.clone() }));
+                    self.events.push_back(Event::Replica(ReplicaEvent::Facts { resource, facts: self.disk.clone() }));
                 }
                 self.events.extend(ticket.map(|ticket| Event::Done { ticket, result: Ok(()) }));
             }
@@ -208,7 +216,7 @@ impl Node {
         match order {
             Order::Start { .. } => {}
             Order::Serve => self.disk.is_serving = true,
-            Order::StepDown | Order::Abdicate => self.disk.is_serving = false,
+            Order::StepDown | Order::RevokeTenure => self.disk.is_serving = false,
             Order::Advance(names) => self.disk.volumes.iter_mut().for_each(|(number, volume)| {
                 volume.generation = names.get(number).copied().or(volume.generation);
             }),

@@ -1,14 +1,14 @@
 //! The exports for the NBD fuzz targets: one writable, one read-only, and one that is refused.
 
-use shimai::nbd::{Catalogue, Context, Export};
+use shimai::nbd::{Context, Export, ExportLookup};
 
 /// Size of every export.
 pub const EXPORT_BYTES: u64 = 1 << 20;
 
-/// A `Catalogue` with a fixed list of exports.
+/// An `ExportLookup` with a fixed list of exports.
 pub struct Shelf;
 
-impl Catalogue for Shelf {
+impl ExportLookup for Shelf {
     fn exports(&self) -> Vec<Export> {
         let refusal = Some("away is Secondary here".to_owned());
         vec![export("data"), Export { read_only: true, ..export("old") }, Export { refusal, ..export("away") }]

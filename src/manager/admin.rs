@@ -432,7 +432,7 @@ impl Manager {
         let is_present = |placement: &&shimai_cluster::status::plan::Placement| {
             placement.before.nodes.iter().any(|other| other == node)
         };
-        plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
+        plan.placements.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
     }
 }
 

@@ -97,7 +97,7 @@ impl Manager {
         self.fencing.tell(Event::Requested(FenceRequest {
             node: node.clone(),
             incarnation: state.members.get(&node).and_then(|member| member.incarnation),
-            wish: if stays_off { FenceAction::Off } else { FenceAction::Reboot },
+            action: if stays_off { FenceAction::Off } else { FenceAction::Reboot },
             by: by.to_owned(),
             attributes: known.map(|node| node.attributes).unwrap_or_default(),
             wait: Duration::ZERO,

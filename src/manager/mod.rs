@@ -119,7 +119,7 @@ pub struct Settings {
     /// The addresses to listen on for other members.
     pub listen: Vec<SocketAddr>,
     /// The heartbeat and election timeouts, which must be the same on all members.
-    pub patience: consensus::RaftTiming,
+    pub raft_timing: consensus::RaftTiming,
     /// The lease timing until an operator changes the timeouts. It must be the same on all members.
     pub timing: LeaseTiming,
     /// The local paths for running agents.
@@ -166,7 +166,7 @@ impl Manager {
         rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Boxed<'static, Result<Self, StartError>> {
         Box::pin(async move {
-            let Settings { folder: dir, listen, patience: raft_timing, timing, host } = settings;
+            let Settings { folder: dir, listen, raft_timing, timing, host } = settings;
             let thread = PriorityThread::start("consensus").map_err(StartError::Thread)?;
             let started = thread.runtime().spawn(boxed(Consensus::start(consensus::Settings {
                 folder: dir,

@@ -101,8 +101,9 @@ impl Manager {
         loop {
             let (_, configuration, plan) = self.plan();
             let parts = effective::primitives(&configuration, service);
-            let fates: Vec<&Placement> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
-            let Some(pending_reason) = pending_reason(&fates, node, goal)? else { return Ok(()) };
+            let placements: Vec<&Placement> =
+                plan.placements.iter().filter(|placement| parts.contains(&placement.service)).collect();
+            let Some(pending_reason) = pending_reason(&placements, node, goal)? else { return Ok(()) };
             if clock::now().since(started_at) >= TIMEOUT {
                 return Err(Error::new(format!("still waiting after {} s for {pending_reason}", TIMEOUT.as_secs())));
             }
@@ -113,9 +114,9 @@ impl Manager {
 }
 
 /// Describes what is still missing for `goal`, or returns `None` if it is reached. Fails if the service cannot start.
-fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -> Result<Option<String>, Error> {
-    for fate in fates {
-        let Placement { service, before, after, reason } = fate;
+fn pending_reason(placements: &[&Placement], node: Option<&str>, goal: TargetState) -> Result<Option<String>, Error> {
+    for placement in placements {
+        let Placement { service, before, after, reason } = placement;
         let is_on_node =
             |nodes: &[String]| node.map_or(!nodes.is_empty(), |node| nodes.iter().any(|other| other == node));
         match goal {
@@ -127,7 +128,7 @@ fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -
             }
             // Check all instances, since a clone may have more of them than usable nodes.
             TargetState::Started
-                if !fates.iter().any(|other| other.service == *service && is_on_node(&other.after.nodes)) =>
+                if !placements.iter().any(|other| other.service == *service && is_on_node(&other.after.nodes)) =>
             {
                 let why = reason.as_ref().map_or("no node is allowed to run it".to_owned(), ToString::to_string);
                 return Err(Error::new(format!(
@@ -152,25 +153,32 @@ mod tests {
         Assignment { nodes: nodes.iter().map(|node| (*node).to_owned()).collect(), role }
     }
 
-    fn fate(before: &[&str], after: &[&str], reason: Option<Reason>) -> Placement {
+    fn placement(before: &[&str], after: &[&str], reason: Option<Reason>) -> Placement {
         Placement { service: "web".into(), before: place(before), after: place(after), reason }
     }
 
     #[test]
     fn restart_describes_what_it_waits_for() {
-        let case = |fate: &Placement, node: Option<&str>, goal: TargetState| match pending_reason(&[fate], node, goal) {
+        let case = |placement: &Placement, node: Option<&str>, goal: TargetState| match pending_reason(
+            &[placement],
+            node,
+            goal,
+        ) {
             Ok(None) => "nothing".to_owned(),
             Ok(Some(message)) => message,
             Err(error) => format!("error: {error}"),
         };
-        let runs = fate(&["a"], &[], None);
+        let runs = placement(&["a"], &[], None);
         assert_eq!(case(&runs, None, TargetState::Stopped), "web to stop: it is Started on a");
         assert_eq!(case(&runs, Some("a"), TargetState::Stopped), "web to stop: it is Started on a");
         assert_eq!(case(&runs, Some("b"), TargetState::Stopped), "nothing", "another instance is not affected");
-        assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Stopped), "nothing");
-        assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Started), "web to be Started on a: it is Stopped");
-        assert_eq!(case(&fate(&["a"], &["a"], None), None, TargetState::Started), "nothing");
-        let blocked = fate(&[], &[], Some(Reason::FailedTooOften));
+        assert_eq!(case(&placement(&[], &["a"], None), None, TargetState::Stopped), "nothing");
+        assert_eq!(
+            case(&placement(&[], &["a"], None), None, TargetState::Started),
+            "web to be Started on a: it is Stopped"
+        );
+        assert_eq!(case(&placement(&["a"], &["a"], None), None, TargetState::Started), "nothing");
+        let blocked = placement(&[], &[], Some(Reason::FailedTooOften));
         assert_eq!(
             case(&blocked, None, TargetState::Started),
             "error: web stopped, but did not start again: it has failed too often"

@@ -37,7 +37,7 @@ impl Manager {
         let leader = self.consensus().leadership().current().leader;
         effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
-        let last_contacts = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
+        let last_contacts = members.filter_map(|(name, member)| Some((name, member.last_contact?))).collect();
         self_stop::mark_possibly_running(configuration, &mut status, &last_contacts, (clock::now(), now()), &|node| {
             shimai_cluster::grants::LeaseBounds::new(self.timing).of(state, node)
         });
@@ -168,7 +168,7 @@ impl Manager {
 }
 
 pub(super) fn has_recent_contact(now: Instant, member: &MemberStatus) -> bool {
-    member.heard.is_some_and(|at| now.since(at) < MISSING_AFTER)
+    member.last_contact.is_some_and(|at| now.since(at) < MISSING_AFTER)
 }
 
 fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine {
@@ -180,7 +180,7 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
         is_voter: member.votes > 0,
         is_leaving: member.is_leaving,
         is_heard: has_recent_contact(now, member),
-        silent_for_s: member.heard.map(|at| now.since(at).as_secs_f64()),
+        silent_for_s: member.last_contact.map(|at| now.since(at).as_secs_f64()),
         paths: member.paths.iter().map(|path| path_line(now, path)).collect(),
     }
 }

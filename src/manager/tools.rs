@@ -192,12 +192,12 @@ impl Manager {
         let Some(first) = effective::primitives(&configuration, service).into_iter().next() else {
             return ToolReply::Unknown(format!("resource {service}"));
         };
-        let fates = plan.fates.iter().filter(|fate| fate.service == first);
-        let place = |fate: &shimai_cluster::status::plan::Placement| {
-            let is_promoted = fate.before.role == Role::Promoted;
-            fate.before.nodes.iter().map(move |node| (node.clone(), is_promoted)).collect::<Vec<_>>()
+        let placements = plan.placements.iter().filter(|placement| placement.service == first);
+        let place = |placement: &shimai_cluster::status::plan::Placement| {
+            let is_promoted = placement.before.role == Role::Promoted;
+            placement.before.nodes.iter().map(move |node| (node.clone(), is_promoted)).collect::<Vec<_>>()
         };
-        ToolReply::Places(fates.flat_map(place).collect())
+        ToolReply::Places(placements.flat_map(place).collect())
     }
 }
 

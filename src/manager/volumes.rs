@@ -111,7 +111,7 @@ impl Manager {
 
 /// The replicated resource that a request probes, if it is the probe of a volume.
 pub(crate) fn probed_resource(request: &NodeRequest) -> Option<String> {
-    let NodeOperation::Call { call, .. } = &request.wish else { return None };
+    let NodeOperation::Call { call, .. } = &request.operation else { return None };
     let is_probe = call.operation == "monitor" && call.interval.is_zero();
     let is_volume = || call.name().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume));
     (is_probe && is_volume()).then(|| effective::resource_of(&call.service, &call.parameters))

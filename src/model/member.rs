@@ -32,14 +32,14 @@ impl fmt::Display for Incarnation {
 /// The voter-set epoch. A new one starts when one node of a pair continues alone, so that members with the old voter
 /// set can be recognized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Charter {
+pub struct MembershipEpoch {
     /// The number of times the voter set was rewritten, plus one.
     pub number: u64,
     /// Distinguishes two epochs with the same number, and different clusters.
     pub random: u64,
 }
 
-impl fmt::Display for Charter {
+impl fmt::Display for MembershipEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:08x}", self.number, self.random & 0xffff_ffff)
     }
@@ -49,7 +49,7 @@ impl fmt::Display for Charter {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
     /// The sender's voter-set epoch.
-    pub charter: Charter,
+    pub membership_epoch: MembershipEpoch,
     /// The resource that the connection replicates.
     pub resource: String,
     /// The sender's node name.

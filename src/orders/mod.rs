@@ -44,7 +44,7 @@ impl VolumeAction {
     /// Whether the action is trivially satisfied by a resource that is down, which has no connection and no users.
     #[must_use]
     pub fn holds_when_down(&self) -> bool {
-        matches!(self, Self::Command(Command::Part { .. } | Command::StepDown | Command::Abdicate))
+        matches!(self, Self::Command(Command::ClosePreviousHolder { .. } | Command::StepDown | Command::RevokeTenure))
     }
 }
 
@@ -55,15 +55,19 @@ impl Indices {
         match order {
             Order::Start { has_grants } => VolumeAction::Up { has_grants },
             Order::Stop => VolumeAction::Down,
-            Order::Standing(counts) => VolumeAction::Tell(Event::Standing(counts)),
-            Order::Acquaint(known) => VolumeAction::Tell(Event::Acquainted(self.expected(&known))),
+            Order::SetInSync(counts) => VolumeAction::Tell(Event::InSync(counts)),
+            Order::SetHandshake(known) => VolumeAction::Tell(Event::Expectations(self.expected(&known))),
             Order::Permit(permit) => VolumeAction::Tell(Event::Permitted(Some(self.grant(&permit)))),
             Order::Advance(generations) => VolumeAction::Tell(Event::Advance(self.generations_by_index(&generations))),
-            Order::Vouch { node } => VolumeAction::Command(Command::Vouch { is_own: node == self.node }),
-            Order::Part { keeps_secondary } => VolumeAction::Command(Command::Part { keeps_secondary }),
+            Order::ConfirmInSync { node } => {
+                VolumeAction::Command(Command::ConfirmInSync { is_own: node == self.node })
+            }
+            Order::ClosePreviousHolder { keeps_secondary } => {
+                VolumeAction::Command(Command::ClosePreviousHolder { keeps_secondary })
+            }
             Order::Serve => VolumeAction::Command(Command::Primary { force: false }),
             Order::StepDown => VolumeAction::Command(Command::StepDown),
-            Order::Abdicate => VolumeAction::Command(Command::Abdicate),
+            Order::RevokeTenure => VolumeAction::Command(Command::RevokeTenure),
         }
     }
 

@@ -168,10 +168,10 @@ pub enum Event {
     /// set.
     Advance(Vec<GenerationId>),
     /// Whether the cluster log lists the local replica in the in-sync set.
-    Standing(bool),
+    InSync(bool),
     /// The cluster handshake data: this node's identity and the expected identity of each peer, in settings order.
     /// Under a cluster manager, no connection starts before this event.
-    Acquainted(Vec<Expectation>),
+    Expectations(Vec<Expectation>),
     /// `next_deadline` has passed.
     Timer,
 }
@@ -407,13 +407,13 @@ pub enum Command {
         volume: usize,
     },
     /// End the connection to the previous grant holder. Replies when all writes received on it are on disk.
-    Part {
+    ClosePreviousHolder {
         /// Keep a connected peer that is Secondary: it sent its last write before it reported that role.
         keeps_secondary: bool,
     },
     /// Check that a replica has every acknowledged write, and refuse if not. When sent after the grant that puts the
     /// replica in the in-sync set, the result holds until its loss is reported.
-    Vouch {
+    ConfirmInSync {
         /// True to check the local replica, false to check every peer's.
         is_own: bool,
     },
@@ -422,7 +422,7 @@ pub enum Command {
     StepDown,
     /// Become Secondary because the grant has ended, even if clients have the volumes open. Requests without a reply
     /// fail.
-    Abdicate,
+    RevokeTenure,
     /// Demote, disconnect, detach everything.
     Down,
     /// Apply the settings that can change at run time.

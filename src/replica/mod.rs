@@ -255,11 +255,11 @@ impl Resource {
                 self.on_measured(VolumeIndex(volume), data_bytes, metadata_bytes);
             }
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
-            Event::Advance(_) | Event::Standing(_) | Event::Acquainted(_) if self.rules.follow_view() => {}
+            Event::Advance(_) | Event::InSync(_) | Event::Expectations(_) if self.rules.follow_view() => {}
             Event::Permitted(grant) => self.on_grant(grant),
             Event::Advance(generations) => self.on_generations_assigned(generations),
-            Event::Standing(counts) => self.lease.on_membership(counts),
-            Event::Acquainted(expected) => self.peers.on_expectations(&mut self.out, &mut self.lease, expected),
+            Event::InSync(counts) => self.lease.on_membership(counts),
+            Event::Expectations(expected) => self.peers.on_expectations(&mut self.out, &mut self.lease, expected),
             Event::Timer => self.on_timer(),
         }
     }

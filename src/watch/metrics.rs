@@ -376,7 +376,7 @@ fn add_volume_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &Node
     for volume in &status.volumes {
         let (number, minor) = (volume.number.to_string(), volume.minor.to_string());
         let labels = [labels, &[("volume", &number), ("minor", &minor)]].concat();
-        let verified = view.proofs.verified_s.get(&format!("{}/{}", status.name, volume.number));
+        let verified = view.last_checks.verified_s.get(&format!("{}/{}", status.name, volume.number));
         samples.state("drbd_device_state", &labels, DiskState::ALL.iter().map(|it| it.name()), volume.disk.name());
         let rows = [
             ("drbd_device_quorum", view.has_quorum().into()),
@@ -427,7 +427,7 @@ fn add_cluster_samples(samples: &mut Samples<'_>, view: &NodeView, cluster: &Ove
     let labels = [("cluster_name", cluster.cluster.as_str())];
     samples.put("shimai_cluster_quorum", &labels, cluster.has_quorum);
     samples.put("shimai_cluster_survives_any_loss", &labels, cluster.survives_any_loss);
-    samples.put("shimai_drill_last_timestamp_seconds", &labels, view.proofs.drilled_s.unwrap_or(0));
+    samples.put("shimai_drill_last_timestamp_seconds", &labels, view.last_checks.drilled_s.unwrap_or(0));
     for member in &cluster.members {
         let labels = [labels[0], ("member", &member.name)];
         samples.put("shimai_cluster_member_heard", &labels, member.is_heard);

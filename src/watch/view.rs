@@ -43,7 +43,8 @@ pub struct NodeView {
     #[serde(flatten, with = "report_json::findings")]
     pub findings: Vec<Finding>,
     /// The times of the last drill and verifies.
-    pub proofs: LastChecks,
+    #[serde(rename = "proofs")]
+    pub last_checks: LastChecks,
     /// The findings, grouped.
     #[serde(default)]
     pub causes: Vec<Cause>,

@@ -1,7 +1,7 @@
 //! The wire format of the cluster handshake, `model::member::Introduction`.
 
 use bytes::BufMut;
-use shimai_model::member::{Charter, Incarnation, Introduction};
+use shimai_model::member::{Incarnation, Introduction, MembershipEpoch};
 
 use super::command::NAME_BYTES_MAX;
 use super::error::WireError;
@@ -11,16 +11,23 @@ use super::fields::Fields;
 pub(super) const BYTES: u32 = 6 * 8 + 2 * NAME_BYTES_MAX;
 
 pub(super) fn decode(fields: &mut Fields) -> Result<Introduction, WireError> {
-    let charter = Charter { number: fields.u64()?, random: fields.u64()? };
+    let membership_epoch = MembershipEpoch { number: fields.u64()?, random: fields.u64()? };
     let incarnation = Incarnation { counter: fields.u64()?, random: fields.u64()? };
     let (epoch, floor) = (Some(fields.u64()?).filter(|epoch| *epoch > 0), fields.u64()?);
     let (resource, node) = (fields.name(NAME_BYTES_MAX as usize)?, fields.name(NAME_BYTES_MAX as usize)?);
-    Ok(Introduction { charter, resource, node, incarnation, epoch, floor })
+    Ok(Introduction { membership_epoch, resource, node, incarnation, epoch, floor })
 }
 
 pub(super) fn encode(introduction: &Introduction, out: &mut impl BufMut) {
-    let Introduction { charter, resource, node, incarnation, epoch, floor } = introduction;
-    let numbers = [charter.number, charter.random, incarnation.counter, incarnation.random, epoch.unwrap_or(0), *floor];
+    let Introduction { membership_epoch, resource, node, incarnation, epoch, floor } = introduction;
+    let numbers = [
+        membership_epoch.number,
+        membership_epoch.random,
+        incarnation.counter,
+        incarnation.random,
+        epoch.unwrap_or(0),
+        *floor,
+    ];
     numbers.into_iter().for_each(|number| out.put_u64(number));
     for name in [resource, node] {
         let mut field = [0; NAME_BYTES_MAX as usize];

@@ -100,7 +100,7 @@ impl Survivor {
         self.service.tell(Event::Requested(FenceRequest {
             node: "n2".into(),
             incarnation: Some(INCARNATION),
-            wish: action,
+            action,
             by: "n1".into(),
             attributes: BTreeMap::new(),
             wait: Duration::ZERO,

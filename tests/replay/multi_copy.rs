@@ -217,7 +217,7 @@ impl Trio {
     }
 
     fn grant(&mut self, node: usize) {
-        self.hosts[self.holder].command(Command::Abdicate);
+        self.hosts[self.holder].command(Command::RevokeTenure);
         (self.holder, self.view.holder) = (node, Some(NAMES[node].into()));
         self.view.number += 1;
         self.view.epoch += 1;

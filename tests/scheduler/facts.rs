@@ -49,7 +49,7 @@ impl PlanFacts {
             .map(|action| (action.service.clone(), name(action.task), action.node.clone()))
             .collect();
         let mut after = BTreeSet::new();
-        for result in &plan.fates {
+        for result in &plan.placements {
             for node in &result.after.nodes {
                 after.insert((result.service.clone(), result.after.role.to_string(), node.clone()));
             }

@@ -39,9 +39,9 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
         remark!("io_uring is unavailable, using epoll and disk threads instead: {reason}");
     }
     if options.cluster {
-        return cluster::demo(&options.manner, options.flaw);
+        return cluster::demo(&options.shared_options, options.flaw);
     }
-    if !options.manner.is_default() {
+    if !options.shared_options.is_default() {
         bail!("--only, --recovery-timeout and --report need --cluster");
     }
     let mut timeline = DemoLog::begin("shimai demo: two nodes, one replicated volume");

@@ -22,5 +22,5 @@ pub struct Demo {
     pub flaw: Option<Flaw>,
     /// The options for running and reporting the drill.
     #[command(flatten)]
-    pub manner: SharedOptions,
+    pub shared_options: SharedOptions,
 }

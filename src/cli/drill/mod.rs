@@ -62,8 +62,9 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
         Some(path) => Box::new(ProgramInjector::new(path)?),
         None => Box::new(NoInjector),
     };
-    let (topology, scenarios) = prepare(&admin, injector.as_ref(), options.resource.as_deref(), &options.manner)?;
-    require_scenarios(&scenarios, &options.manner)?;
+    let (topology, scenarios) =
+        prepare(&admin, injector.as_ref(), options.resource.as_deref(), &options.shared_options)?;
+    require_scenarios(&scenarios, &options.shared_options)?;
     if options.confirm.as_ref() != Some(&topology.cluster) {
         tell!("{}", describe_plan(&topology, &scenarios, options));
         remark!("nothing was done; next: shimai drill … --confirm {}", topology.cluster);
@@ -75,11 +76,11 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
         clients: &options.client,
         may_overwrite: options.overwrite,
         gap_max: options.gap_max.map(Duration::from_secs),
-        shared_options: &options.manner,
+        shared_options: &options.shared_options,
         is_interrupted: &is_interrupted,
     };
     let report = run(context, injector.as_mut(), topology, &scenarios)?;
-    if report.has_passed() && options.manner.only.is_empty() && !is_interrupted.load(Ordering::Relaxed) {
+    if report.has_passed() && options.shared_options.only.is_empty() && !is_interrupted.load(Ordering::Relaxed) {
         let recorded = collect_responses(
             &common.socket(),
             Request::new(Verb::DrillPassed, None),
@@ -160,7 +161,7 @@ pub(super) fn run(
         admin: context.admin,
         injector,
         clients: RunningClients::start(context.clients, context.may_overwrite)?,
-        timeout: Duration::from_secs(context.shared_options.patience),
+        timeout: Duration::from_secs(context.shared_options.recovery_timeout),
         gap_max: context.gap_max,
         is_interrupted: context.is_interrupted,
     };

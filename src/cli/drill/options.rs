@@ -18,7 +18,7 @@ pub struct SharedOptions {
     /// Time limit for the cluster to react to a failure, and to recover afterwards
     #[arg(long = "recovery-timeout", value_name = "SECONDS")]
     #[arg(default_value_t = TIMEOUT_DEFAULT_SECONDS, value_parser = clap::value_parser!(u64).range(5..=3600))]
-    pub patience: u64,
+    pub recovery_timeout: u64,
     /// Write the report to this file: NAME.json, NAME.xml for JUnit, or text; can be repeated
     #[arg(long, value_name = "FILE")]
     pub report: Vec<PathBuf>,
@@ -27,7 +27,7 @@ pub struct SharedOptions {
 impl SharedOptions {
     /// True if all these options have their default values.
     pub(crate) fn is_default(&self) -> bool {
-        self.only.is_empty() && self.report.is_empty() && self.patience == TIMEOUT_DEFAULT_SECONDS
+        self.only.is_empty() && self.report.is_empty() && self.recovery_timeout == TIMEOUT_DEFAULT_SECONDS
     }
 }
 
@@ -53,7 +53,7 @@ pub struct Drill {
     pub gap_max: Option<u64>,
     /// The options for running and reporting the drill.
     #[command(flatten)]
-    pub manner: SharedOptions,
+    pub shared_options: SharedOptions,
 }
 
 /// The long description in `drill --help`.

@@ -50,7 +50,7 @@ impl NotifyLists {
                 lists.by_action.entry(name).or_default().push((action.service.clone(), action.node.clone()));
             }
         }
-        for result in plan.fates.iter().filter(|result| services.contains(result.service.as_str())) {
+        for result in plan.placements.iter().filter(|result| services.contains(result.service.as_str())) {
             let mut note = |list, node: &str| {
                 lists.by_state.entry(list).or_default().push((result.service.clone(), node.to_owned()));
             };
@@ -162,7 +162,10 @@ mod tests {
                 ("b".into(), NodeState::Online),
                 ("c".into(), NodeState::Offline),
             ],
-            fates: vec![result("a", Role::Promoted, Role::Unpromoted), result("b", Role::Unpromoted, Role::Promoted)],
+            placements: vec![
+                result("a", Role::Promoted, Role::Unpromoted),
+                result("b", Role::Unpromoted, Role::Promoted),
+            ],
             actions: vec![action(Task::Demote, "a"), action(Task::Promote, "b")],
             order: vec![(0, 1)],
             ..Plan::default()

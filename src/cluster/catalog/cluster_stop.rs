@@ -51,7 +51,7 @@ pub fn unstopped_services<'a>(configuration: &Configuration, plan: &'a Plan) -> 
     let services = stoppable_services(configuration).flat_map(|root| tree::all(from_ref(root)));
     let services: BTreeSet<&str> = services.map(|service| service.id.as_str()).collect();
     let volumes = effective::granted_volumes(configuration);
-    let running = plan.fates.iter().filter(|it| !it.before.nodes.is_empty()).filter(|it| {
+    let running = plan.placements.iter().filter(|it| !it.before.nodes.is_empty()).filter(|it| {
         // The name of a unique clone's instance ends with its number.
         let id = it.service.split_once(':').map_or(it.service.as_str(), |(id, _)| id);
         services.contains(id) || it.before.role == Role::Promoted && volumes.contains_key(id)

@@ -13,7 +13,7 @@ use super::description::has_all_writes;
 use super::returning_disks::awaits_force;
 use super::{Backlog, Edit, GrantChange, MountState, Volume, copy_set, end_request};
 use crate::state::timeline::EventKind;
-use crate::state::{Charter, ClusterState, Entry, LeaderId, Member};
+use crate::state::{ClusterState, Entry, LeaderId, Member, MembershipEpoch};
 use crate::status::Timestamp;
 use shimai_model::Error;
 use shimai_model::copies::CopySet;
@@ -97,12 +97,12 @@ impl Survivor {
         &self,
         state: &ClusterState,
         member: Member,
-        epoch: Charter,
+        epoch: MembershipEpoch,
         now: Timestamp,
     ) -> Result<Vec<Entry>, Error> {
         // Clearing the survivor's own status makes the scheduler probe it, and not fence it.
         let mut entries = vec![
-            Entry::Rewrite { charter: epoch, dead: Some(self.node.clone()) },
+            Entry::Rewrite { membership_epoch: epoch, dead: Some(self.node.clone()) },
             Entry::Admit { node: self.node.clone(), member },
         ];
         let former: Vec<&str> = state.members.keys().map(String::as_str).filter(|it| *it != self.node).collect();

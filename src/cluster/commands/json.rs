@@ -275,8 +275,8 @@ fn policy(id: &str, policy: &Policy) -> Value {
     let limit = if let Some(RecoveryPolicy::Restart(limit)) = policy.recovery { limit } else { None };
     let branches = list(&policy.branches, |(member, it)| {
         json!({
-            "member": member, "parent": it.parent, "independent": it.bond == FailurePolicy::Independent,
-            "non-critical": it.bond == FailurePolicy::NonCritical,
+            "member": member, "parent": it.parent, "independent": it.failure_policy == FailurePolicy::Independent,
+            "non-critical": it.failure_policy == FailurePolicy::NonCritical,
         })
     });
     json!({

@@ -87,7 +87,7 @@ pub fn node_list(
             MemberKind::Arbiter => "offline (arbiter)",
             MemberKind::Node => plan.nodes.iter().find(|(node, _)| node == name).map_or("offline", |(_, it)| it.name()),
         };
-        let here = plan.fates.iter().filter(|result| result.before.nodes.contains(name));
+        let here = plan.placements.iter().filter(|result| result.before.nodes.contains(name));
         let resources = here.map(|result| match result.before.role {
             role @ (Role::Promoted | Role::Unpromoted) => format!("{} ({role})", result.service),
             Role::Started | Role::Stopped => result.service.clone(),
@@ -131,7 +131,12 @@ mod tests {
         let mut plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));
         for (service, role) in [("data", Role::Promoted), ("web", Role::Started)] {
             let place = Assignment { nodes: vec!["a".into()], role };
-            plan.fates.push(Placement { service: service.into(), before: place.clone(), after: place, reason: None });
+            plan.placements.push(Placement {
+                service: service.into(),
+                before: place.clone(),
+                after: place,
+                reason: None,
+            });
         }
         let expected = "\
 NODE  STATE    STORAGE  VERSION  RESOURCES             ATTRIBUTES

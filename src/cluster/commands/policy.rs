@@ -102,7 +102,10 @@ impl PolicyInput {
 impl ServiceInput {
     fn new(status: &Status, plan: &Plan, parts: &[String]) -> Self {
         let places = || {
-            plan.fates.iter().filter(|placement| parts.contains(&placement.service)).map(|placement| &placement.before)
+            plan.placements
+                .iter()
+                .filter(|placement| parts.contains(&placement.service))
+                .map(|placement| &placement.before)
         };
         let names = |mut nodes: Vec<String>| {
             nodes.sort();

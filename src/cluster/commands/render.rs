@@ -466,7 +466,7 @@ fn policy(id: &str, policy: &Policy, services: &[Service]) -> Vec<String> {
 
 fn path(member: &str, branch: &Branch) -> String {
     let parent = branch.parent.as_ref().map(|parent| format!("{parent}/")).unwrap_or_default();
-    let failure_policy = match branch.bond {
+    let failure_policy = match branch.failure_policy {
         FailurePolicy::Whole => "",
         FailurePolicy::Independent => ":independent",
         FailurePolicy::NonCritical => ":non-critical",

@@ -261,7 +261,7 @@ pub(super) fn tree(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
         if parent.as_ref() == Some(&child) || branches.contains_key(&child) {
             return Err(argument.inapplicable(Inapplicable::IsItself));
         }
-        branches.insert(child, Branch { parent, bond: failure_policy });
+        branches.insert(child, Branch { parent, failure_policy });
     }
     change(draft, &service, |policy| policy.branches = branches);
     Ok(HandlerOutcome::Changed(format!(

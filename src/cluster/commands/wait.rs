@@ -104,8 +104,8 @@ impl WaitGoal {
         status: &Status,
         plan: &Plan,
     ) -> Result<(), UnmetGoal> {
-        let mut finished = Plan { fates: plan.fates.clone(), ..Plan::default() };
-        finished.fates.iter_mut().for_each(|placement| placement.before = placement.after.clone());
+        let mut finished = Plan { placements: plan.placements.clone(), ..Plan::default() };
+        finished.placements.iter_mut().for_each(|placement| placement.before = placement.after.clone());
         let condition = WaitCondition { timeout: Duration::ZERO, goal: self.clone() };
         condition.outcome(configuration, status, &finished, &[]).map(drop)
     }
@@ -163,7 +163,7 @@ impl WaitCondition {
     pub fn pending(plan: &Plan) -> Option<String> {
         let is_housekeeping = |task| matches!(task, Task::Monitor(_) | Task::Cancel(_) | Task::Forget);
         let action = plan.actions.iter().find(|action| !is_housekeeping(action.task)).map(ToString::to_string);
-        let mut reasons = plan.fates.iter().filter_map(|result| result.reason.as_ref());
+        let mut reasons = plan.placements.iter().filter_map(|result| result.reason.as_ref());
         action.or_else(|| reasons.find(|reason| matches!(reason, Reason::MayRun(_))).map(ToString::to_string))
     }
 
@@ -231,7 +231,7 @@ impl WaitCondition {
             })?,
             WaitGoal::Empty(nodes) => {
                 let is_on_node = |result: &&Placement| result.before.nodes.iter().any(|node| nodes.contains(node));
-                let mut left: Vec<&Placement> = plan.fates.iter().filter(is_on_node).collect();
+                let mut left: Vec<&Placement> = plan.placements.iter().filter(is_on_node).collect();
                 // A resource that has failed to stop is the reason why the others remain.
                 left.sort_by_key(|result| result.reason != Some(Reason::Blocked));
                 left.iter().try_for_each(|result| expect(&result.service, &|_| false))?;
@@ -247,10 +247,10 @@ fn is_promotable(configuration: &Configuration, id: &str) -> bool {
         .is_some_and(|root| root.meta.is_promotable == Some(true))
 }
 
-/// The fates of a resource's primitives; of a deleted primitive, its own.
+/// The placements of a resource's primitives; of a deleted primitive, its own.
 fn service_results<'a>(configuration: &Configuration, plan: &'a Plan, id: &str) -> Vec<&'a Placement> {
     let primitives = effective::primitives(configuration, id);
-    plan.fates.iter().filter(|result| result.service == id || primitives.contains(&result.service)).collect()
+    plan.placements.iter().filter(|result| result.service == id || primitives.contains(&result.service)).collect()
 }
 
 /// The nodes on which these primitives run, or are promoted.
@@ -309,7 +309,7 @@ mod tests {
         ];
         (
             effective::written(&state(text)),
-            Plan { fates: results, nodes: vec![("a".into(), NodeState::Online)], ..Plan::default() },
+            Plan { placements: results, nodes: vec![("a".into(), NodeState::Online)], ..Plan::default() },
         )
     }
 

@@ -12,7 +12,7 @@ use crate::execution::in_flight::{InFlight, LatestTransition};
 use crate::execution::{self, NodeRequest};
 use crate::grants::{self, Renewal};
 use crate::state::history::Report;
-use crate::state::{Charter, Entry, Incarnation, LeaderId};
+use crate::state::{Entry, Incarnation, LeaderId, MembershipEpoch};
 use shimai_model::ids::Ticket;
 use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::time::Instant;
@@ -22,7 +22,7 @@ use shimai_model::time::Instant;
 pub enum Event<'a> {
     /// Supplies the current membership view, and runs all work that is possible or due. Sent after every other event
     /// and at the deadline.
-    Look(MembershipView),
+    Poll(MembershipView),
     /// An entry of the cluster log was applied.
     Followed {
         /// The log entry that was applied to the cluster state.
@@ -30,10 +30,10 @@ pub enum Event<'a> {
         /// Whether the entry changed the state.
         is_news: bool,
     },
-    /// The entry of an [`Action::Insist`] is committed.
+    /// The entry of an [`Action::ProposeUntilCommitted`] is committed.
     Written(&'a Entry),
     /// This member became the leader or, with `None`, is not the leader.
-    Reign(Option<LeaderTerm>),
+    Leadership(Option<LeaderTerm>),
     /// The result of [`Action::Confirm`].
     Confirmed {
         /// The number of the confirmation round.
@@ -48,7 +48,7 @@ pub enum Event<'a> {
     /// The leader has replied to this node's lease renewal.
     Renewed(grants::RenewalReply),
     /// The leader asks this node to run an operation.
-    Demand(NodeRequest),
+    Request(NodeRequest),
     /// A step that this leader requested was declined.
     Declined(DeclinedStep),
     /// A leader has sent [`Action::Inquire`]. Pass this before reading [`Controller::in_flight`](super::Controller::in_flight).
@@ -81,7 +81,7 @@ pub enum Event<'a> {
     /// The result of [`Action::Consult`]: the program's output, or the reason why it failed.
     Policy(Result<Vec<u8>, String>),
     /// A local replica reports an event.
-    Word(ReplicaEvent<ReplicaStatus>),
+    Replica(ReplicaEvent<ReplicaStatus>),
     /// Sets a transient attribute of this node. The log clears it whenever the node joins, so it is reported
     /// repeatedly.
     Attribute {
@@ -96,7 +96,7 @@ pub enum Event<'a> {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Propose this entry, to any leader, until it is known to be committed. Applying it twice is harmless.
-    Insist(Box<Entry>),
+    ProposeUntilCommitted(Box<Entry>),
     /// Propose this entry once, without retrying.
     Propose(Box<Entry>),
     /// Append this grant entry only while this member is the leader, because it depends on this leader's clock.
@@ -118,11 +118,11 @@ pub enum Action {
         answer: grants::RenewalReply,
     },
     /// Ask a node to run an operation.
-    Demand {
+    Request {
         /// The node to send the request to.
         node: String,
         /// The operation that the node is asked to run.
-        demand: NodeRequest,
+        request: NodeRequest,
     },
     /// Notify the leader that this node declines one of its requests.
     Decline(DeclinedStep),
@@ -194,7 +194,7 @@ pub enum LogLevel {
 #[derive(Clone, Debug, Default)]
 pub struct MembershipView {
     /// The voter-set epoch that this member's cluster store belongs to.
-    pub charter: Charter,
+    pub membership_epoch: MembershipEpoch,
     /// Whether this member and a majority follow the same leader.
     pub has_quorum: bool,
     /// Whether the node freezes instead of stopping services without quorum. True in a pair with power fencing, where
@@ -210,7 +210,7 @@ pub struct MembershipView {
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
     /// When the message was received.
-    pub heard: Instant,
+    pub received_at: Instant,
     /// The incarnation of the sender's daemon. The cluster log may not have it yet.
     pub start: Option<Incarnation>,
 }

@@ -46,7 +46,7 @@ impl LeaderState {
     /// The latest time at which a member may have been in contact. The previous leader may have had contact until this
     /// one was elected.
     fn last_contact(&self, contact: Option<&Contact>) -> Instant {
-        contact.map_or(self.term.since, |contact| contact.heard.max(self.term.since))
+        contact.map_or(self.term.since, |contact| contact.received_at.max(self.term.since))
     }
 
     pub(super) fn is_idle(&self) -> bool {

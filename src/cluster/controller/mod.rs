@@ -8,32 +8,16 @@
 //!   without quorum (`quorum_loss`): a local plan stops this node's services; those of a volume wait first (`outage`)
 //! ```
 //!
-//! A promotion takes this path from the plan to the replica. The variants keep the names of the released API.
+//! A promotion takes this path from the plan to the replica.
 //!
 //! | Where | The promotion is | Next |
 //! |---|---|---|
 //! | The plan | `Task::Promote` | The transition waits for its prerequisites. |
-//! | The transition | `transition::Action::Turn`, a role change | `start_role_change` asks for the grant. |
+//! | The transition | `transition::Action::ChangeRole`, a role change | `start_role_change` asks for the grant. |
 //! | The leader | A `PendingPromotion` | Once the grant is committed, the leader sends the call to the node. |
 //! | The node's `volume` agent | A `promote` call | The call waits until the replica is Primary. |
 //! | The node's `Holder` | `RoleStep::Close`, `Disk` and `Serve` | The grant, not the call, starts these steps. |
 //! | The daemon | `Order::Serve` | `Indices::action_for` turns it into the replica's `Command::Primary`. |
-//!
-//! These released names do not say what they mean:
-//!
-//! | Name | Meaning |
-//! |---|---|
-//! | `Event::Look` | Supplies the membership view, and runs all work that is due. |
-//! | `Event::Reign` | This member became the leader, or is not the leader. |
-//! | `Action::Insist` | Propose a log entry repeatedly until it is committed. |
-//! | `Demand` (event, action) | The leader's request that a node run an operation. |
-//! | `NodeRequest::wish` | The operation in such a request. |
-//! | `transition::Action::Turn` | A promote or demote request, which changes the grant first. |
-//! | `OperationId::round` | The transition number. In `grants`, `round` numbers a leadership confirmation. |
-//! | `Order::Acquaint` | Gives the replica its data for the cluster handshake. |
-//! | `Order::Standing` | Sets whether the local replica is in the in-sync set. |
-//! | `Order::Vouch` | Checks that a node's copy is complete, before it joins the in-sync set. |
-//! | `Order::Part` | Closes the connection to the previous holder: the order for `RoleStep::Close`. |
 //!
 //! The same code runs in `manager` and in the simulator, where its orders also go to the real replica code.
 //!
@@ -200,7 +184,7 @@ impl Controller {
         actions.append(&mut self.actions);
     }
 
-    /// The latest time at which the caller must send [`Event::Look`].
+    /// The latest time at which the caller must send [`Event::Poll`].
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         let is_idle = self.membership.has_quorum
@@ -267,16 +251,16 @@ impl Controller {
 
     fn dispatch(&mut self, event: Event<'_>) {
         match event {
-            Event::Look(membership) => self.on_poll(membership),
+            Event::Poll(membership) => self.on_poll(membership),
             Event::Followed { entry, is_news: is_new } => self.on_entry(entry, is_new),
             Event::Written(entry) => self.on_written(entry),
-            Event::Reign(Some(term)) => self.become_leader(term),
-            Event::Reign(None) => self.step_down(),
+            Event::Leadership(Some(term)) => self.become_leader(term),
+            Event::Leadership(None) => self.step_down(),
             Event::Confirmed { round, is_confirmed } => self.on_confirmed(round, is_confirmed),
             Event::Decided(resource) => self.drive_grants(LeaderEvent::Decided { resource }),
             Event::Renewal(renewal) => self.drive_grants(LeaderEvent::Renewal(renewal)),
             Event::Renewed(reply) => self.drive_holder(HolderEvent::Answer(reply)),
-            Event::Demand(request) => self.on_request(request),
+            Event::Request(request) => self.on_request(request),
             Event::Declined(DeclinedStep { ticket, reason }) => {
                 self.drive_transition(transition::Event::Declined { ticket, reason })
             }
@@ -288,7 +272,7 @@ impl Controller {
             Event::Ended { number, answer: reply } => self.on_call_ended(number, reply),
             Event::Done { ticket, result } => self.on_order_done(ticket, result),
             Event::Policy(reply) => self.on_policy_output(reply),
-            Event::Word(replica_event) => self.on_replica_event(replica_event),
+            Event::Replica(replica_event) => self.on_replica_event(replica_event),
             Event::Attribute { name, value } => self.propose_attribute(name, value),
         }
     }
@@ -301,7 +285,8 @@ impl Controller {
             self.drive_holder(HolderEvent::Reachable);
         }
         loop {
-            let pass = self.poll_scope.begin(self.now, &self.state, self.membership.charter, &self.resource_states);
+            let pass =
+                self.poll_scope.begin(self.now, &self.state, self.membership.membership_epoch, &self.resource_states);
             if pass.ticks_holder || self.holder.next_deadline().is_some_and(|at| at <= self.now) {
                 self.drive_holder(HolderEvent::Tick);
             }
@@ -469,7 +454,7 @@ impl Controller {
     }
 
     fn report(&mut self, report: Report) {
-        self.actions.push(Action::Insist(Box::new(Entry::Report(report))));
+        self.actions.push(Action::ProposeUntilCommitted(Box::new(Entry::Report(report))));
     }
 
     fn log(&mut self, level: LogLevel, message: impl Into<String>) {

@@ -38,8 +38,8 @@ pub(super) enum OrderPurpose {
     Call(WaitingCall),
     /// The holder's promotion or demotion step with this ticket.
     Step(Ticket),
-    /// Propose this `GrantEntry::Count` if the replica is still complete. Otherwise the holder asks again later.
-    Count(grants::GrantEntry),
+    /// Propose this `GrantEntry::AddInSync` if the replica is still complete. Otherwise the holder asks again later.
+    AddInSync(grants::GrantEntry),
     /// The order ends the tenure.
     Release,
 }
@@ -77,10 +77,10 @@ impl Controller {
             }
             (OrderPurpose::Restart, result) => self.on_restarted(&resource, result.err()),
             (OrderPurpose::Step(ticket), result) => self.on_step_done(ticket, &resource, result),
-            (OrderPurpose::Count(entry), Ok(())) => {
+            (OrderPurpose::AddInSync(entry), Ok(())) => {
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })))
             }
-            (OrderPurpose::Count(_), Err(_)) => {}
+            (OrderPurpose::AddInSync(_), Err(_)) => {}
             (OrderPurpose::Release, _) => self.drive_holder(HolderEvent::Stopped { resource }),
         }
     }

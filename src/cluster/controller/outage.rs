@@ -20,7 +20,7 @@ use crate::fencing::built_in::{WATCHDOG, timeout_of};
 use crate::fencing::device::FenceDevice;
 use crate::grants::{OUTAGE_TIMEOUT, OutageWait, SELF_STOP_TIMEOUT};
 use crate::scheduler::effective;
-use crate::state::Charter;
+use crate::state::MembershipEpoch;
 use shimai_model::time::Instant;
 
 /// The agents that add an address without a lifetime. Only their stop removes it, so that stop cannot wait.
@@ -88,14 +88,14 @@ fn allowed_wait(configuration: &Configuration, node: &str) -> OutageWait {
 #[derive(Debug, Default)]
 struct QuorumHistory {
     /// The voter-set epoch in which this member last had quorum.
-    epoch: Option<Charter>,
+    epoch: Option<MembershipEpoch>,
     lost_at: Option<Instant>,
     /// Until when other members may be silent only because of the last outage.
     reconnecting_until: Instant,
 }
 
 impl QuorumHistory {
-    fn update(&mut self, now: Instant, has_quorum: bool, epoch: Charter) {
+    fn update(&mut self, now: Instant, has_quorum: bool, epoch: MembershipEpoch) {
         if !has_quorum {
             self.lost_at.get_or_insert(now);
             return;
@@ -162,7 +162,7 @@ impl Controller {
     /// Records changes of quorum, and pauses the monitors that the outage would fail.
     pub(super) fn settle_outage(&mut self) {
         let (now, has_quorum) = (self.now, self.membership.has_quorum);
-        self.outage.quorum.update(now, has_quorum, self.membership.charter);
+        self.outage.quorum.update(now, has_quorum, self.membership.membership_epoch);
         if has_quorum && std::mem::take(&mut self.outage.is_given_up) {
             self.publish_outage_wait();
         }
@@ -220,8 +220,8 @@ mod tests {
         let mut history = QuorumHistory::default();
         // The first quorum, a short and a long outage, and a rewritten voter set.
         for (lost, back, number, until) in [(0, 9, 1, 0), (20, 21, 1, 22), (30, 40, 1, 44), (50, 60, 2, 44)] {
-            history.update(at(lost), false, Charter { number, random: 0 });
-            history.update(at(back), true, Charter { number, random: 0 });
+            history.update(at(lost), false, MembershipEpoch { number, random: 0 });
+            history.update(at(back), true, MembershipEpoch { number, random: 0 });
             assert_eq!(history.reconnecting_until, at(until));
         }
     }

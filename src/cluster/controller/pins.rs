@@ -17,13 +17,13 @@ impl Controller {
                 let reason = format!("{resource} is attached on {}", self.node);
                 self.actions.push(Action::Decline(DeclinedStep { ticket: request.ticket, reason }));
             }
-            None => self.drive_executor(node::Event::Demand(request)),
+            None => self.drive_executor(node::Event::Request(request)),
         }
     }
 
     /// The attached volume that the request would demote or stop.
     fn pinned_volume(&self, request: &NodeRequest) -> Option<String> {
-        let NodeOperation::Call { call, .. } = &request.wish else { return None };
+        let NodeOperation::Call { call, .. } = &request.operation else { return None };
         let ends_role = matches!(call.operation.as_str(), "demote" | "stop")
             && call.name().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume));
         let resource = ends_role.then(|| resource_of(&call.service, &call.parameters))?;

@@ -170,7 +170,11 @@ mod tests {
         }
 
         fn elect(&mut self, number: u64) {
-            self.handle(Event::Reign(Some(LeaderTerm { number, id: LeaderId::default(), since: Instant::default() })));
+            self.handle(Event::Leadership(Some(LeaderTerm {
+                number,
+                id: LeaderId::default(),
+                since: Instant::default(),
+            })));
             for node in ["a", "b"] {
                 self.handle(Event::InFlight { asked: Default::default(), node: node.into(), in_flight: Vec::new() });
             }
@@ -179,10 +183,10 @@ mod tests {
         /// Handles an event, and counts the operations that are sent to nodes.
         fn handle(&mut self, event: Event<'_>) -> usize {
             let mut actions = Vec::new();
-            for event in [event, Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() })] {
+            for event in [event, Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() })] {
                 self.controller.handle((Instant::default(), Timestamp(0)), &self.state, event, &mut actions);
             }
-            actions.iter().filter(|action| matches!(action, Action::Demand { .. })).count()
+            actions.iter().filter(|action| matches!(action, Action::Request { .. })).count()
         }
 
         fn apply(&mut self, report: Report) {
@@ -196,7 +200,7 @@ mod tests {
             let request = self.controller.take_plan_request().expect("a plan is requested");
             meanwhile(self);
             self.controller.on_plan_computed(request.compute());
-            self.handle(Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }))
+            self.handle(Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() }))
         }
     }
 

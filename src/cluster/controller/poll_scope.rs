@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::scheduler::effective::diskless_attribute;
 use crate::state::changes::{ChangeCursor, ChangedKey};
 use crate::state::grants::reach::Reach;
-use crate::state::{Charter, ClusterState};
+use crate::state::{ClusterState, MembershipEpoch};
 use shimai_model::time::Instant;
 
 /// With up to this many resources, every poll is an audit. That includes all simulation runs.
@@ -32,7 +32,7 @@ const QUIET_VISITS: u8 = 2;
 #[derive(Debug, Default)]
 pub(super) struct PollScope {
     cursor: ChangeCursor,
-    voter_epoch: Charter,
+    voter_epoch: MembershipEpoch,
     /// The required catalog level, which decides what a holder may propose.
     level: u32,
     /// The number of volumes in the catalog, on which the timers of generations depend.
@@ -89,7 +89,7 @@ impl PollScope {
         &mut self,
         now: Instant,
         state: &ClusterState,
-        voter_epoch: Charter,
+        voter_epoch: MembershipEpoch,
         resources: &BTreeMap<String, T>,
     ) -> Pass {
         let mut affects_all = std::mem::replace(&mut self.voter_epoch, voter_epoch) != voter_epoch;

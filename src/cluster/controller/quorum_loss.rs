@@ -262,7 +262,7 @@ impl Controller {
         });
         let devices = FenceDevice::all_of(&configuration, &self.node).0;
         self.self_stop_state.failed_at = None;
-        self.self_stop_state.keeps_services = plan.fates.iter().any(|placement| {
+        self.self_stop_state.keeps_services = plan.placements.iter().any(|placement| {
             let is_replica = volumes.contains_key(&placement.service) && placement.after.role != Role::Promoted;
             placement.after.nodes.contains(&self.node)
                 && !is_replica
@@ -311,11 +311,11 @@ impl Controller {
             }
             for action in std::mem::take(&mut wanted) {
                 let assumed_done = match action {
-                    transition::Action::Demand { node, demand: request }
-                    | transition::Action::Turn { node, demand: request }
+                    transition::Action::Request { node, request }
+                    | transition::Action::ChangeRole { node, request }
                         if node == self.node =>
                     {
-                        executor.handle(now, date, node::Event::Demand(request), &mut done);
+                        executor.handle(now, date, node::Event::Request(request), &mut done);
                         continue;
                     }
                     // These need the cluster log. Treat them as done; the next leader plans them again.
@@ -353,9 +353,9 @@ mod tests {
             let has_quorum = matches!(at, 5000..5200 | 5500..5700 | 6000..);
             let view = MembershipView { has_quorum, ..MembershipView::default() };
             let (now, mut actions) = (Instant::default() + Duration::from_millis(at), Vec::new());
-            controller.handle((now, Timestamp(0)), &state, Event::Look(view), &mut actions);
+            controller.handle((now, Timestamp(0)), &state, Event::Poll(view), &mut actions);
             let leaves = |entry: &Entry| matches!(entry, Entry::Report(Report::Left { .. }));
-            if actions.iter().any(|action| matches!(action, Action::Insist(entry) if leaves(entry))) {
+            if actions.iter().any(|action| matches!(action, Action::ProposeUntilCommitted(entry) if leaves(entry))) {
                 reported_at.push(at);
             }
         }

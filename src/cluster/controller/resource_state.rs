@@ -198,7 +198,7 @@ impl Controller {
         for resource in
             self.resources_where(|resource_state| resource_state.is_serving && is_connected_to_lost(resource_state))
         {
-            self.send_order(&resource, Order::Part { keeps_secondary: false });
+            self.send_order(&resource, Order::ClosePreviousHolder { keeps_secondary: false });
         }
     }
 
@@ -221,11 +221,11 @@ impl Controller {
         match action {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
             HolderAction::Silence => self.log(LogLevel::Warn, "no lease was renewed for half of the lease period"),
-            HolderAction::Propose { resource, entry: grants::GrantEntry::Count { claim, replica } } => {
+            HolderAction::Propose { resource, entry: grants::GrantEntry::AddInSync { claim, replica } } => {
                 // A replica that was lost before the permit included it lacks the writes acknowledged in between.
-                let order = Order::Vouch { node: replica.node.clone() };
+                let order = Order::ConfirmInSync { node: replica.node.clone() };
                 self.send_tracked_order(
-                    OrderPurpose::Count(grants::GrantEntry::Count { claim, replica }),
+                    OrderPurpose::AddInSync(grants::GrantEntry::AddInSync { claim, replica }),
                     resource,
                     order,
                 );
@@ -235,9 +235,9 @@ impl Controller {
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })));
             }
             HolderAction::Propose { resource, entry } => {
-                self.actions.push(Action::Insist(Box::new(Entry::Grant { resource, entry })))
+                self.actions.push(Action::ProposeUntilCommitted(Box::new(Entry::Grant { resource, entry })))
             }
-            HolderAction::Standing { resource, is_counted: is_in_sync } => {
+            HolderAction::SetInSync { resource, is_in_sync } => {
                 self.resource_states.entry(resource).or_default().is_in_sync = Some(is_in_sync);
             }
             HolderAction::Permit { resource, permit } => {
@@ -255,9 +255,7 @@ impl Controller {
                 self.resource_states.entry(resource.clone()).or_default().advancing = Some(generations.clone());
                 self.send_order(&resource, Order::Advance(generations));
             }
-            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => {
-                self.abdicate_replica(resource)
-            }
+            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => self.revoke_tenure(resource),
             HolderAction::Kill { resource } => {
                 self.log(
                     LogLevel::Error,
@@ -277,11 +275,11 @@ impl Controller {
                 resource_state.pending_disk_step = Some((ticket, self.now));
                 return self.check_disk_generations(&resource);
             }
-            RoleStep::Close => Order::Part {
+            RoleStep::Close => Order::ClosePreviousHolder {
                 keeps_secondary: self.is_multi_copy(&resource) || self.has_current_generations(&resource),
             },
             RoleStep::Serve => Order::Serve,
-            RoleStep::Quiesce => Order::StepDown,
+            RoleStep::Demote => Order::StepDown,
         };
         self.send_tracked_order(OrderPurpose::Step(ticket), resource, order);
     }
@@ -313,7 +311,7 @@ impl Controller {
         };
         if step == RoleStep::Serve {
             // The peer may still claim to be Primary although its grant has ended.
-            self.send_order(resource, Order::Part { keeps_secondary: true });
+            self.send_order(resource, Order::ClosePreviousHolder { keeps_secondary: true });
         }
         self.begin_step(ticket, resource.to_owned(), epoch, step);
     }
@@ -402,16 +400,16 @@ impl Controller {
         let timeout = || FORCE_TIMEOUT + self.bounds.of_any_node(&self.state).extra_wait();
         if resource_state.ungranted_since.take_if(|since| self.now.since(*since) >= timeout()).is_some() {
             self.log(LogLevel::Warn, format!("{resource}: this node is Primary without a grant, and demotes itself"));
-            self.abdicate_replica(resource.to_owned());
+            self.revoke_tenure(resource.to_owned());
         }
     }
 
     /// Demotes the replica immediately, and forgets its permit and role step. The grant record does not change.
-    fn abdicate_replica(&mut self, resource: String) {
+    fn revoke_tenure(&mut self, resource: String) {
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         (resource_state.permit, resource_state.step, resource_state.pending_disk_step) = (None, None, None);
         resource_state.stop_serving_through_restart();
-        self.send_tracked_order(OrderPurpose::Release, resource, Order::Abdicate);
+        self.send_tracked_order(OrderPurpose::Release, resource, Order::RevokeTenure);
     }
 
     pub(super) fn on_replica_event(&mut self, event: ReplicaEvent<ReplicaStatus>) {
@@ -488,7 +486,7 @@ impl Controller {
         if let Some(generations) =
             self.replicas.get(resource).filter(|status| status.is_serving).and_then(ReplicaStatus::carried)
         {
-            self.drive_holder(HolderEvent::Carries { resource: resource.to_owned(), generations });
+            self.drive_holder(HolderEvent::LocalGenerations { resource: resource.to_owned(), generations });
         }
         let Some(status) = self.replicas.get(resource).filter(|status| !status.volumes.is_empty()) else { return };
         let (is_connected, is_mirrored) =
@@ -501,7 +499,7 @@ impl Controller {
             return;
         };
         resource_state.connected_peer.clone_from(&replica);
-        self.drive_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });
+        self.drive_holder(HolderEvent::PeerState { resource: resource.to_owned(), replica, is_mirrored, is_current });
     }
 
     /// The peer node with its latest incarnation.
@@ -552,10 +550,10 @@ impl Controller {
         }
         // Send this first, because it takes effect only while no peer is connected.
         if let Some(counts) = is_in_sync {
-            self.send_order(resource, Order::Standing(counts));
+            self.send_order(resource, Order::SetInSync(counts));
         }
         if is_new {
-            self.send_order(resource, Order::Acquaint(known));
+            self.send_order(resource, Order::SetHandshake(known));
         }
     }
 
@@ -564,7 +562,7 @@ impl Controller {
         let epoch = record.map_or(0, |record| record.epoch);
         let in_sync = record.iter().flat_map(|record| record.counted.keys().cloned()).collect();
         let own = Introduction {
-            charter: self.membership.charter,
+            membership_epoch: self.membership.membership_epoch,
             resource: resource.to_owned(),
             node: self.node.clone(),
             incarnation: self.incarnation,

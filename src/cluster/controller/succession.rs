@@ -109,7 +109,7 @@ impl Succession {
 
 /// The old daemon.
 impl Controller {
-    /// Begins a step, which takes effect at the next [`Event::Look`](super::Event::Look). A daemon that is still resuming ignores it.
+    /// Begins a step, which takes effect at the next [`Event::Poll`](super::Event::Poll). A daemon that is still resuming ignores it.
     pub fn begin_replacement_step(&mut self, step: ReplacementStep) {
         let Succession { stage, attempts } = &mut self.succession;
         match (step, &*stage) {

@@ -24,8 +24,8 @@ pub(super) struct Settling {
 
 impl Controller {
     /// Sets whether the local log has a change of the timeouts that is not applied yet. Another node may have applied it, and may
-    /// hold a longer lease. A leader calls this before [`Event::Reign`](super::Event::Reign) and each
-    /// [`Event::Look`](super::Event::Look), and reads the state afterwards.
+    /// hold a longer lease. A leader calls this before [`Event::Leadership`](super::Event::Leadership) and each
+    /// [`Event::Poll`](super::Event::Poll), and reads the state afterwards.
     pub fn set_has_unapplied_timeouts(&mut self, has_change: bool) {
         if std::mem::replace(&mut self.bounds.has_unapplied_change, has_change) && !has_change {
             self.on_change("the timeouts");

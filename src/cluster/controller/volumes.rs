@@ -19,21 +19,21 @@ pub enum Order {
     Stop,
     /// Sets whether the local copy is in the in-sync set. A disconnected node then treats its disk as current or as
     /// stale.
-    Standing(bool),
+    SetInSync(bool),
     /// Sets the data for the cluster handshake. The replica does not connect before it has this.
-    Acquaint(HandshakeData),
+    SetHandshake(HandshakeData),
     /// Sets the conditions under which the replica may reply to requests from now on.
     Permit(Permit),
     /// Fails unless a node's copy is complete. If sent after the permit that includes the copy, success holds until the
     /// replica reports its loss.
-    Vouch {
+    ConfirmInSync {
         /// The node whose copy is checked.
         node: String,
     },
     /// Write these generations, by volume number, to the local disks.
     Advance(BTreeMap<u16, u64>),
     /// Close the connection to the previous holder, and finish the writes already received from it.
-    Part {
+    ClosePreviousHolder {
         /// Whether the connection may stay if the peer is now Secondary.
         keeps_secondary: bool,
     },
@@ -42,7 +42,7 @@ pub enum Order {
     /// Demote the replica: finish the pending requests and accept no more.
     StepDown,
     /// Stop serving immediately, and fail the pending requests.
-    Abdicate,
+    RevokeTenure,
 }
 
 /// The data that a replica needs for the cluster handshake with its peer.

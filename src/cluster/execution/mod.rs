@@ -42,7 +42,8 @@ pub struct NodeRequest {
     /// The configuration revision that the plan was computed from.
     pub revision: u64,
     /// The operation that the leader asks the node to run.
-    pub wish: NodeOperation,
+    #[serde(rename = "wish")]
+    pub operation: NodeOperation,
 }
 
 /// An operation that the leader can request of a node.

@@ -2,9 +2,9 @@
 //! they are in the log.
 //!
 //! ```text
-//! Demand ─▶ queue ─▶ running ─▶ unrecorded ─▶ (committed)              one-off operations
-//!        └▶ watch ─▶ running ─▶ unrecorded, if the result has changed  recurring, `interval` after the last run ended
-//!             ▲─────────┘
+//! Request ─▶ queue ─▶ running ─▶ unrecorded ─▶ (committed)              one-off operations
+//!         └▶ watch ─▶ running ─▶ unrecorded, if the result has changed  recurring, `interval` after the last run ended
+//!              ▲─────────┘
 //! ```
 //!
 //! A service is *stuck* if its agent cannot be killed, for example while it waits for a hung disk. That operation
@@ -37,7 +37,7 @@ pub enum Event<'a> {
     /// Time has passed.
     Tick,
     /// A leader requests an operation.
-    Demand(NodeRequest),
+    Request(NodeRequest),
     /// The call with this number has ended.
     Ended {
         /// The number of the call.
@@ -205,7 +205,7 @@ impl Executor {
     pub fn handle(&mut self, now: Instant, date: Timestamp, event: Event<'_>, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
-            Event::Demand(request) => self.on_request(now, date, request, actions),
+            Event::Request(request) => self.on_request(now, date, request, actions),
             Event::Ended { number, answer: reply } => self.on_call_ended(now, date, number, reply),
             Event::Recorded(report) => self.on_recorded(report),
             Event::Cares { revision, cares: modes } => self.on_modes(revision, modes, actions),
@@ -273,8 +273,8 @@ impl Executor {
     }
 
     fn on_request(&mut self, now: Instant, date: Timestamp, request: NodeRequest, actions: &mut Vec<Action>) {
-        let NodeRequest { ticket: operation_id, revision, wish: operation } = request;
-        let transition = LatestTransition { leader: operation_id.leader, number: operation_id.round };
+        let NodeRequest { ticket: operation_id, revision, operation } = request;
+        let transition = LatestTransition { leader: operation_id.leader, number: operation_id.transition };
         self.follow(transition);
         if transition < self.latest || !self.requested_steps.insert(operation_id.step) {
             return;

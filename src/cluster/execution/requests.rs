@@ -148,7 +148,7 @@ impl<'a> RequestBuilder<'a> {
         let joins = self.state.status.nodes.get(&action.node).map(|node| node.joins);
         let mut context =
             ResultContext { told: Some(parameter_digests(&call, configured)), joins, ..ResultContext::of(expected) };
-        if let Some((from, to)) = self.plan.journey(&action.service).filter(|_| operation.starts_with("migrate_")) {
+        if let Some((from, to)) = self.plan.migration(&action.service).filter(|_| operation.starts_with("migrate_")) {
             call.meta.extend([("migrate_source".into(), from.into()), ("migrate_target".into(), to.into())]);
             context.peer = Some(if action.node == from { to.into() } else { from.into() });
         }

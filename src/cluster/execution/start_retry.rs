@@ -250,7 +250,7 @@ impl RetryCheck<'_> {
 
     /// A mount or an address that fails on every node is retried only on the Primary, or each attempt would move that role.
     fn would_move_role(&self, service: &str, node: &str) -> bool {
-        let is_running = self.plan.fates.iter().any(|it| it.service == service && it.before.role != Role::Stopped);
+        let is_running = self.plan.placements.iter().any(|it| it.service == service && it.before.role != Role::Stopped);
         let primary = used_volume(self.configuration, service).and_then(|volume| catalog::holder(self.state, &volume));
         !is_running && primary.is_some_and(|primary| primary != node)
     }

@@ -161,12 +161,12 @@ impl Simulation {
         transition.check();
         self.transition = Some(transition);
         for action in actions {
-            let (Action::Demand { node, demand: request } | Action::Turn { node, demand: request }) = action else {
+            let (Action::Request { node, request } | Action::ChangeRole { node, request }) = action else {
                 panic!("expected an operation request, not fencing")
             };
             let node = NODES.into_iter().find(|known| *known == node).unwrap();
             if !self.one_in(8) {
-                self.drive_executor(node, NodeEvent::Demand(request));
+                self.drive_executor(node, NodeEvent::Request(request));
             }
         }
     }

@@ -67,18 +67,18 @@ pub enum Event<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Send a request to a node.
-    Demand {
+    Request {
         /// The node to send it to.
         node: String,
         /// The operation that the node is asked to run.
-        demand: NodeRequest,
+        request: NodeRequest,
     },
     /// Change the volume's grant, then send this promote or demote request to the node.
-    Turn {
+    ChangeRole {
         /// The node to send it to.
         node: String,
         /// The promote or demote operation that the node is asked to run.
-        demand: NodeRequest,
+        request: NodeRequest,
     },
     /// Fence a node. The result is [`Report::Fenced`] or [`Event::Declined`].
     Fence {
@@ -306,7 +306,7 @@ impl Transition {
 
     /// The index of the step with this ticket, if it is still running.
     fn running_index(&self, operation_id: OperationId) -> Option<usize> {
-        let is_ours = (operation_id.leader, operation_id.round) == (self.leader, self.number);
+        let is_ours = (operation_id.leader, operation_id.transition) == (self.leader, self.number);
         let step = self.steps.get(operation_id.step).filter(|_| is_ours)?;
         step.is_running().then_some(operation_id.step)
     }
@@ -429,17 +429,17 @@ impl Transition {
 
     fn action_for(&self, index: usize) -> Option<Action> {
         // `round` is the released name of the transition number.
-        let operation_id = OperationId { leader: self.leader, round: self.number, step: index };
+        let operation_id = OperationId { leader: self.leader, transition: self.number, step: index };
         let step = &self.steps[index];
         let node = step.description.action.node.clone();
         let node_request = |operation: &NodeOperation| NodeRequest {
             ticket: operation_id,
             revision: self.revision,
-            wish: operation.clone(),
+            operation: operation.clone(),
         };
         match &step.request {
-            StepRequest::Node(operation) => Some(Action::Demand { node, demand: node_request(operation) }),
-            StepRequest::RoleChange(operation) => Some(Action::Turn { node, demand: node_request(operation) }),
+            StepRequest::Node(operation) => Some(Action::Request { node, request: node_request(operation) }),
+            StepRequest::RoleChange(operation) => Some(Action::ChangeRole { node, request: node_request(operation) }),
             StepRequest::Fence => {
                 let how = step.description.action.service.clone();
                 Some(Action::Fence { node, how, delay: step.delay, ticket: operation_id })

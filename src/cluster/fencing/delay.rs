@@ -49,7 +49,7 @@ pub fn priority(configuration: &Configuration, plan: &Plan, node: &str) -> Score
             ServiceKind::Clone(inner) => open.push((inner, meta)),
         }
     }
-    let here = plan.fates.iter().filter(|placement| placement.before.nodes.iter().any(|name| name == node));
+    let here = plan.placements.iter().filter(|placement| placement.before.nodes.iter().any(|name| name == node));
     let value = here.filter_map(|placement| {
         let priority =
             priorities.get(placement.service.as_str()).copied().filter(|priority| *priority > Score::ZERO)?;
@@ -123,7 +123,7 @@ mod tests {
             placement("disk", "a", Role::Promoted),
             placement("disk", "b", Role::Unpromoted),
         ];
-        let plan = Plan { fates: placements, ..Plan::default() };
+        let plan = Plan { placements, ..Plan::default() };
         let found = ["a", "b", "c"].map(|node| priority(&configuration, &plan, node));
         assert_eq!(found, [18, 10, 0].map(Score::new));
     }

@@ -107,7 +107,7 @@ impl Fencer {
     ) {
         let Some(operation) = self.operations.get(node) else { return };
         let Some(names) = levels.get(index) else { return self.end_pass(now, node, levels.is_empty(), actions) };
-        let action = operation.request.wish;
+        let action = operation.request.action;
         let race_delay = if operation.request.is_persistent { self.race_delay } else { Duration::ZERO };
         let mut devices = Vec::new();
         for name in names {
@@ -187,7 +187,8 @@ impl Fencer {
         if let FenceTask::Shoot(_) = step.task {
             operation.has_issued_action = true;
             // Do this even if the call fails: it may have partly succeeded, and `on` is harmless.
-            if needs_power_on(device, operation.request.wish, verb) && !operation.switched_off.contains(&device.name) {
+            if needs_power_on(device, operation.request.action, verb) && !operation.switched_off.contains(&device.name)
+            {
                 operation.switched_off.push(device.name.clone());
             }
         }
@@ -291,7 +292,7 @@ impl Fencer {
             operation.record_attempt(Attempt {
                 level: 0,
                 device,
-                verb: operation.request.wish.verb(),
+                verb: operation.request.action.verb(),
                 outcome,
                 took: Duration::ZERO,
             });
@@ -328,7 +329,7 @@ impl Fencer {
         }
         // Each device is listed once per allowed attempt.
         let mut rest = VecDeque::new();
-        for name in switched_off.into_iter().filter(|_| operation.request.wish == FenceAction::Reboot) {
+        for name in switched_off.into_iter().filter(|_| operation.request.action == FenceAction::Reboot) {
             let device = self.settings.devices.iter().find(|device| device.name == name);
             let attempts = device.map_or(0, |device| device.tries(FenceVerb::On));
             rest.extend((0..attempts).map(|_| name.clone()));

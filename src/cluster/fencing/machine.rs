@@ -61,7 +61,7 @@ pub struct FenceRequest {
     /// The incarnation to fence; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
     /// The fence action: reboot or off.
-    pub wish: FenceAction,
+    pub action: FenceAction,
     /// The requester's name.
     pub by: String,
     /// The node's attributes, for levels that target an attribute.

@@ -98,9 +98,9 @@ impl FenceOperation {
         }
         self.request.is_persistent |= request.is_persistent;
         self.is_withdrawn = false;
-        if request.wish == FenceAction::Off {
+        if request.action == FenceAction::Off {
             // `Off` wins: it also gives a requester of a reboot all the safety that it needs.
-            self.request.wish = FenceAction::Off;
+            self.request.action = FenceAction::Off;
         }
     }
 
@@ -134,7 +134,7 @@ impl FenceOperation {
 
     /// Converts the operation into a history record; `None` if it was replaced before it had an outcome.
     pub(super) fn into_record(self, now: Instant, end: Option<FenceOutcome>) -> Option<FenceRecord> {
-        let FenceRequest { node, incarnation, wish: action, .. } = self.request;
+        let FenceRequest { node, incarnation, action, .. } = self.request;
         let end = self.end.or(end)?;
         let took = now.since(self.started_at);
         Some(FenceRecord {
@@ -164,7 +164,7 @@ impl FenceOperation {
                 format!("level {}: {}{wait}", progress.index + 1, step.unwrap_or_default())
             }
         };
-        let (verb, requesters) = (self.request.wish.verb(), self.requesters.join(", "));
+        let (verb, requesters) = (self.request.action.verb(), self.requesters.join(", "));
         format!(
             "{verb} for {} s, requested by {requesters}; attempt {}, {place}",
             now.since(self.started_at).as_secs(),

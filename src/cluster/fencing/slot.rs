@@ -20,7 +20,7 @@
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use shimai_model::member::{Charter, Incarnation};
+use shimai_model::member::{Incarnation, MembershipEpoch};
 
 /// The block size in bytes, which is the largest sector size of any disk.
 pub const BLOCK: usize = 4096;
@@ -200,7 +200,7 @@ impl SlotHeartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuorumMark {
     /// The node's voter-set epoch.
-    pub charter: Charter,
+    pub membership_epoch: MembershipEpoch,
     /// Whether the node claims the vote, to continue alone from that epoch.
     pub claims: bool,
 }
@@ -210,8 +210,8 @@ impl QuorumMark {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        body.put_u64_le(self.charter.number);
-        body.put_u64_le(self.charter.random);
+        body.put_u64_le(self.membership_epoch.number);
+        body.put_u64_le(self.membership_epoch.random);
         body.put_u8(self.claims.into());
         encode_block(4, &body)
     }
@@ -222,8 +222,8 @@ impl QuorumMark {
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = decode_block(4, block)? else { return Ok(None) };
-        let epoch = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
-        Ok(Some(Self { charter: epoch, claims: body.get_u8() != 0 }))
+        let epoch = MembershipEpoch { number: body.get_u64_le(), random: body.get_u64_le() };
+        Ok(Some(Self { membership_epoch: epoch, claims: body.get_u8() != 0 }))
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(PoisonPill::decode(&pill.encode()), Ok(Some(pill)));
         let heartbeat = SlotHeartbeat { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
         assert_eq!(SlotHeartbeat::decode(&heartbeat.encode()), Ok(Some(heartbeat)));
-        let mark = QuorumMark { charter: Charter { number: 3, random: 9 }, claims: true };
+        let mark = QuorumMark { membership_epoch: MembershipEpoch { number: 3, random: 9 }, claims: true };
         assert_eq!(QuorumMark::decode(&mark.encode()), Ok(Some(mark)));
     }
 

@@ -53,7 +53,7 @@ fn request(action: FenceAction) -> FenceRequest {
     FenceRequest {
         node: "n2".into(),
         incarnation: Some(incarnation(1)),
-        wish: action,
+        action,
         by: "n1".into(),
         attributes: BTreeMap::new(),
         wait: Duration::ZERO,

@@ -4,11 +4,11 @@
 //! no reply, so it is repeated until the record or the report makes it unnecessary.
 //!
 //! ```text
-//!   synchronized ─▶ joining (required in the view) ─▶ confirmed by the replica ─▶ `Count` ─▶ in the in-sync set
+//!   synchronized ─▶ joining (required in the view) ─▶ confirmed by the replica ─▶ `AddInSync` ─▶ in the in-sync set
 //!   required ─▶ not synchronized ─▶ failed ─▶ `Drop`, unless too few copies would remain
 //! ```
 //!
-//! Invariant: a copy for which `Count` was proposed stays required for as long as the record has the version in that
+//! Invariant: a copy for which `AddInSync` was proposed stays required for as long as the record has the version in that
 //! proposal. The proposal can commit until then, even after the replica was demoted and promoted again.
 //!
 //! Not here: the lease and the promotion steps (`lease_state`), and sending the view (`controller`).
@@ -247,7 +247,7 @@ impl CopyTracker {
         failed
     }
 
-    /// Ends the join of a copy that is no longer synchronized. Returns its node if a `Drop` must void its `Count` first.
+    /// Ends the join of a copy that is no longer synchronized. Returns its node if a `Drop` must void its `AddInSync` first.
     fn abandon_join(&mut self, primary: &Primary<'_>) -> Option<String> {
         let Joining { replica, is_proposed, .. } = self.joining.as_ref()?;
         if primary.joinable_incarnation(&replica.node) == Some(replica.incarnation) {
@@ -339,7 +339,7 @@ impl<'a> Primary<'a> {
         (staying.count() >= self.minimum()).then_some(node)
     }
 
-    /// The incarnation with which a wanted, synchronized copy can be counted. The log must know it, or `Count` is refused.
+    /// The incarnation with which a wanted, synchronized copy can be counted. The log must know it, or `AddInSync` is refused.
     fn joinable_incarnation(&self, node: &str) -> Option<Incarnation> {
         let incarnation =
             if node == self.input.node { self.input.incarnation } else { self.report.peers.get(node)?.incarnation? };
@@ -357,14 +357,15 @@ impl<'a> Primary<'a> {
         })
     }
 
-    /// Proposes `Count` once the replica requires the copy, and the copy has confirmed every earlier write.
+    /// Proposes `AddInSync` once the replica requires the copy, and the copy has confirmed every earlier write.
     fn count_if_confirmed(&self, joining: &mut Joining) -> Option<TrackerAction> {
         let is_required = joining.view_number.is_some_and(|number| self.report.view_number >= number);
         let is_confirmed = joining.replica.node == self.input.node
             || self.report.peers.get(&joining.replica.node).is_some_and(|peer| peer.is_confirmed);
         let may_count = is_required && is_confirmed || Mutant::JoiningCopyNotRequired.active();
         joining.is_proposed |= may_count;
-        may_count.then(|| self.grant_entry(GrantEntry::Count { claim: self.claim, replica: joining.replica.clone() }))
+        may_count
+            .then(|| self.grant_entry(GrantEntry::AddInSync { claim: self.claim, replica: joining.replica.clone() }))
     }
 
     fn slot_merge(&self) -> Option<TrackerAction> {

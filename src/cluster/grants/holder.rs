@@ -57,7 +57,7 @@ pub enum Event {
         node: String,
     },
     /// Reports the state of the connected peer replica. Sent repeatedly.
-    Meets {
+    PeerState {
         /// The resource's name.
         resource: String,
         /// The connected peer and its incarnation, if any.
@@ -75,7 +75,7 @@ pub enum Event {
         generations: BTreeMap<u16, u64>,
     },
     /// Reports the generations that are currently durable on the local disks. Sent repeatedly.
-    Carries {
+    LocalGenerations {
         /// The resource's name.
         resource: String,
         /// The current UUID of each volume, without the Primary flag.
@@ -117,11 +117,11 @@ pub enum Action {
         entry: GrantEntry,
     },
     /// Set whether the local replica is in the in-sync set. If it is not, it becomes Outdated and remembers that.
-    Standing {
+    SetInSync {
         /// The resource's name.
         resource: String,
         /// Whether the replica is in the in-sync set.
-        is_counted: bool,
+        is_in_sync: bool,
     },
     /// Replace the data path's permit, which sets the conditions for replying to clients.
     Permit {
@@ -316,7 +316,7 @@ impl Holder {
         self.renew(now, actions);
     }
 
-    /// Like [`Self::handle`], but for `Meets` and `Carries` it leaves the other resources and the renewal to the next event. These two
+    /// Like [`Self::handle`], but for `PeerState` and `LocalGenerations` it leaves the other resources and the renewal to the next event. These two
     /// events are repeated for every resource at every poll, so a pass over all leases for each would be quadratic.
     pub(crate) fn handle_with_polling(
         &mut self,
@@ -325,7 +325,7 @@ impl Holder {
         event: Event,
         actions: &mut Vec<Action>,
     ) {
-        let (Event::Meets { resource, .. } | Event::Carries { resource, .. }) = &event else {
+        let (Event::PeerState { resource, .. } | Event::LocalGenerations { resource, .. }) = &event else {
             return self.handle(now, state, event, actions);
         };
         let resource = resource.clone();
@@ -390,7 +390,7 @@ impl Holder {
                 }
             }
             Event::Back { resource, node } => self.update_lease(&resource, |lease| lease.on_peer_back(&node)),
-            Event::Meets { resource, replica, is_mirrored, is_current } => {
+            Event::PeerState { resource, replica, is_mirrored, is_current } => {
                 if let Some(lease) = lease_for_event(&mut self.leases, &resource) {
                     lease.on_peer_state(replica, is_mirrored, &mut self.seed);
                     is_current.into_iter().for_each(|is_current| lease.on_local_state(is_current));
@@ -399,7 +399,7 @@ impl Holder {
             Event::Durable { resource, generations } => {
                 self.update_lease(&resource, |lease| lease.on_durable(&generations))
             }
-            Event::Carries { resource, generations } => {
+            Event::LocalGenerations { resource, generations } => {
                 self.update_lease(&resource, |lease| lease.on_disk_generations(generations))
             }
             Event::Release { resource } => self.update_lease(&resource, LeaseState::on_release),
@@ -507,7 +507,7 @@ impl Holder {
         self.sent.insert(self.nonce, (now, timing));
         self.last_renewal = Some((grants.clone(), now));
         let (node, incarnation, nonce) = (self.node.clone(), self.incarnation, self.nonce);
-        actions.push(Action::Renew(Renewal { node, incarnation, nonce, heard: self.last_reply, grants }));
+        actions.push(Action::Renew(Renewal { node, incarnation, nonce, last_reply: self.last_reply, grants }));
     }
 }
 

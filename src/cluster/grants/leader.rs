@@ -333,11 +333,11 @@ impl Leader {
         match term.forced.remove(resource) {
             Some(PendingForce { version, lost, found, .. }) => {
                 let generations = found.keys().map(&mut name).collect();
-                GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by }
+                GrantEntry::Force { grantee, lost, version, found, generations, expiry_checked_by }
             }
             None => {
                 let generations = record.generations.keys().map(&mut name).collect();
-                GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by }
+                GrantEntry::Grant { grantee, after, generations, expiry_checked_by }
             }
         }
     }
@@ -392,7 +392,7 @@ impl TermState {
     /// Records which replies the holder has received, according to its renewal.
     fn record_acknowledgement(&mut self, renewal: &Renewal) {
         let has_acknowledged = |first: &UnacknowledgedReply| {
-            first.incarnation != renewal.incarnation || renewal.heard.is_some_and(|nonce| nonce >= first.nonce)
+            first.incarnation != renewal.incarnation || renewal.last_reply.is_some_and(|nonce| nonce >= first.nonce)
         };
         if self.unacknowledged.get(&renewal.node).is_some_and(has_acknowledged) {
             self.unacknowledged.remove(&renewal.node);

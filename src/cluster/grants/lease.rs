@@ -190,7 +190,8 @@ pub struct Renewal {
     /// The renewal's number, which increases within one process.
     pub nonce: u64,
     /// The number of the last renewal whose reply arrived. If replies stop arriving, the leader must stop renewing.
-    pub heard: Option<u64>,
+    #[serde(rename = "heard")]
+    pub last_reply: Option<u64>,
     /// The epoch of each resource.
     pub grants: BTreeMap<String, u64>,
 }

@@ -3,14 +3,14 @@
 //! ```text
 //!  grant applied   lease valid, generation durable
 //!      ▼              ▼
-//!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release applied      (an operator or the plan moves it)
+//!   Close → Disk → Serve → (serving) ─▶ Demote ─▶ Release applied       (an operator or the plan moves it)
 //!                    ▲         │
 //!                    └─────────┘ the lease was not renewed in time (`OutageWait`): sessions end
 //! ```
 //!
-//! The plan starts virtual IPs and services after `Serve`, and stops them before `Quiesce`.
+//! The plan starts virtual IPs and services after `Serve`, and stops them before `Demote`.
 //!
-//! `required` has the replicas that must have a write before it is acknowledged. A replica is added before its `Count`
+//! `required` has the replicas that must have a write before it is acknowledged. A replica is added before its `AddInSync`
 //! is proposed. It is removed only after the record has dropped it and the resulting generation is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ pub enum RoleStep {
     /// Promote the replica, so that it accepts client requests.
     Serve,
     /// Hold new requests, finish those in flight, flush every in-sync replica, and demote.
-    Quiesce,
+    Demote,
 }
 
 /// The progress of the holder's promotion or demotion.
@@ -114,7 +114,7 @@ struct HeldGrant {
     mirrored_peer: Option<Grantee>,
     /// Whether the local disks have matched an in-sync replica and missed no write since.
     has_caught_up: bool,
-    /// Replicas with a pending `Count`, each with its incarnation and the record version at which the proposal can
+    /// Replicas with a pending `AddInSync`, each with its incarnation and the record version at which the proposal can
     /// still commit.
     pending_counts: BTreeMap<String, (Incarnation, u64)>,
     /// The last proposal, and when it was made.
@@ -170,7 +170,7 @@ impl LeaseState {
         let resource = context.resource.to_owned();
         let is_in_sync = record.counted.contains_key(context.node);
         if self.reported_in_sync.replace(is_in_sync) != Some(is_in_sync) {
-            context.actions.push(Action::Standing { resource, is_counted: is_in_sync });
+            context.actions.push(Action::SetInSync { resource, is_in_sync });
         }
         self.record = record.clone();
         let is_holder = record.is_held_by(context.node, context.incarnation) && record.epoch >= self.epoch_min;
@@ -313,12 +313,12 @@ impl LeaseState {
         if expected != ticket {
             return;
         }
-        held.admits_clients &= step != RoleStep::Quiesce;
+        held.admits_clients &= step != RoleStep::Demote;
         held.stage = match step {
             RoleStep::Close => RoleStage::Ready(RoleStep::Disk),
             RoleStep::Disk => held.stage,
             RoleStep::Serve => RoleStage::Serving,
-            RoleStep::Quiesce => RoleStage::Demoted,
+            RoleStep::Demote => RoleStage::Demoted,
         };
     }
 
@@ -347,13 +347,13 @@ impl LeaseState {
         (held.durable, held.advancing, held.disk_generations, held.lost) = Default::default();
         (held.mirrored_peer, held.has_caught_up) = (None, false);
         if held.is_promoting() {
-            held.stage = RoleStage::Ready(if may_continue { RoleStep::Disk } else { RoleStep::Quiesce });
+            held.stage = RoleStage::Ready(if may_continue { RoleStep::Disk } else { RoleStep::Demote });
         }
     }
 
     pub(super) fn on_release(&mut self) {
         if let Some(held) = self.held.as_mut().filter(|held| held.is_promoting()) {
-            held.stage = RoleStage::Ready(RoleStep::Quiesce);
+            held.stage = RoleStage::Ready(RoleStep::Demote);
         }
     }
 
@@ -397,9 +397,9 @@ impl LeaseState {
             |held: &&mut HeldGrant| held.suspend_at(context.settings, wait).is_some_and(|at| at <= context.now);
         let Some(held) = self.held.as_mut().filter(is_due) else { return };
         let is_leaving =
-            matches!(held.stage, RoleStage::Ready(RoleStep::Quiesce) | RoleStage::Running(RoleStep::Quiesce, _));
+            matches!(held.stage, RoleStage::Ready(RoleStep::Demote) | RoleStage::Running(RoleStep::Demote, _));
         let next = if held.has_verified_disk() { RoleStep::Serve } else { RoleStep::Disk };
-        held.stage = RoleStage::Ready(if is_leaving { RoleStep::Quiesce } else { next });
+        held.stage = RoleStage::Ready(if is_leaving { RoleStep::Demote } else { next });
         self.suspend(context);
     }
 
@@ -474,7 +474,7 @@ impl HeldGrant {
     /// True if the replica serves, or is on its way to that.
     fn is_promoting(&self) -> bool {
         match self.stage {
-            RoleStage::Ready(step) | RoleStage::Running(step, _) => step != RoleStep::Quiesce,
+            RoleStage::Ready(step) | RoleStage::Running(step, _) => step != RoleStep::Demote,
             RoleStage::Serving => true,
             RoleStage::Demoted | RoleStage::WrongDisk => false,
         }
@@ -493,7 +493,7 @@ impl HeldGrant {
         !self.durable.is_empty()
     }
 
-    /// The incarnation of `node` that is in the in-sync set or has a pending `Count`.
+    /// The incarnation of `node` that is in the in-sync set or has a pending `AddInSync`.
     fn in_sync_incarnation(&self, record: &Record, node: &str) -> Option<Incarnation> {
         record.counted.get(node).copied().or_else(|| self.pending_counts.get(node).map(|(incarnation, _)| *incarnation))
     }
@@ -501,7 +501,7 @@ impl HeldGrant {
     /// Proposes the most urgent record change, and repeats it periodically, because a refused proposal gets no reply.
     fn propose(&mut self, record: &Record, context: &mut HolderContext<'_>) {
         let wanted = self.next_entry(record, context);
-        if let Some(GrantEntry::Count { replica, claim }) = &wanted
+        if let Some(GrantEntry::AddInSync { replica, claim }) = &wanted
             && !Mutant::IgnoreJoiningReplica.active()
         {
             self.pending_counts.insert(replica.node.clone(), (replica.incarnation, claim.version));
@@ -555,10 +555,10 @@ impl HeldGrant {
             return Some(GrantEntry::Adopt { claim, generations: on_disk.clone() });
         }
         if let Some(replica) = self.mirrored_peer.as_ref().filter(|it| is_new(it)).or(own).cloned() {
-            return Some(GrantEntry::Count { claim, replica });
+            return Some(GrantEntry::AddInSync { claim, replica });
         }
         let has_parents = record.generations.values().any(|chain| !chain.parents.is_empty());
-        has_parents.then_some(GrantEntry::Bumped { claim })
+        has_parents.then_some(GrantEntry::GenerationStored { claim })
     }
 
     /// Brings the data path in line with the record: starts writing its new generations, updates the `required`

@@ -15,19 +15,6 @@
 //! quorum_disk  their third vote on a shared disk
 //! ```
 //!
-//! These released names do not say what they mean:
-//!
-//! | Name | Meaning |
-//! |---|---|
-//! | `GrantEntry::Count` | Adds a fully synchronized replica to the in-sync set. |
-//! | `GrantEntry::Bumped` | The current generation is durable on every in-sync replica. |
-//! | `judged` | The leader whose clock showed that the previous holder's lease has expired. |
-//! | `HolderEvent::Meets` | Reports the state of the connected peer replica. |
-//! | `HolderEvent::Carries` | Reports the generations that are durable on the local disks. |
-//! | `HolderAction::Standing` | Sets whether the local replica is in the in-sync set. |
-//! | `RoleStep::Quiesce` | Finishes the requests in flight, flushes and demotes. |
-//! | `Renewal::heard` | The number of the last renewal whose reply arrived. |
-//!
 //! Handled elsewhere: the records (`state::grants`), the log, the data path, performing actions, and the cluster handshake (`replica::lease`).
 //! `docs/dev/grants.md` describes the protocol.
 

@@ -20,7 +20,7 @@
 use std::time::Duration;
 
 use crate::fencing::slot::QuorumMark;
-use crate::state::Charter;
+use crate::state::MembershipEpoch;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
@@ -63,10 +63,18 @@ impl QuorumDisk {
     pub(super) fn complete(&mut self, now: Instant, other: Option<QuorumMark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
-            Some(other) if other.charter == own.charter && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
+            Some(other)
+                if other.membership_epoch == own.membership_epoch
+                    && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) =>
+            {
                 Vote::Free
             }
-            Some(other) if other.charter == own.charter || other.charter.number > own.charter.number => Vote::Taken,
+            Some(other)
+                if other.membership_epoch == own.membership_epoch
+                    || other.membership_epoch.number > own.membership_epoch.number =>
+            {
+                Vote::Taken
+            }
             _ => Vote::Unknown,
         };
         self.written = Some((own, now, vote));
@@ -74,8 +82,9 @@ impl QuorumDisk {
     }
 
     /// The vote last read in this voter-set epoch; `Unknown` if that reading is stale because the disk hangs.
-    pub(super) fn vote(&self, now: Instant, epoch: Charter) -> Vote {
-        let latest = self.written.filter(|(own, at, _)| own.charter == epoch && now.since(*at) < 3 * REWRITE_INTERVAL);
+    pub(super) fn vote(&self, now: Instant, epoch: MembershipEpoch) -> Vote {
+        let latest =
+            self.written.filter(|(own, at, _)| own.membership_epoch == epoch && now.since(*at) < 3 * REWRITE_INTERVAL);
         latest.map_or(Vote::Unknown, |(.., vote)| vote)
     }
 }

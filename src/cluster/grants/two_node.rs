@@ -2,7 +2,7 @@
 //!
 //! A majority needs both votes, so a partitioned pair can commit nothing. The survivor first makes sure that its peer
 //! cannot continue, by powering it off or by winning the quorum disk's vote. It then makes itself the only voter, in a
-//! new voter-set epoch (`Charter`) that distinguishes the two histories.
+//! new voter-set epoch (`MembershipEpoch`) that distinguishes the two histories.
 //!
 //! ```text
 //!               lost, armed        delay over, no veto                  confirmed, or won
@@ -26,7 +26,7 @@ use crate::fencing::delay::{PartitionSide, priority};
 use crate::fencing::slot::QuorumMark;
 use crate::scheduler::{effective, schedule};
 use crate::state::grants::record::Grantee;
-use crate::state::{Charter, ClusterState, Incarnation};
+use crate::state::{ClusterState, Incarnation, MembershipEpoch};
 use crate::status::Timestamp;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
@@ -108,7 +108,7 @@ pub enum Action {
     /// log, in a term above every stored vote. Then start Raft.
     Rewrite {
         /// The new voter-set epoch.
-        charter: Charter,
+        membership_epoch: MembershipEpoch,
         /// The peer, if it is confirmed dead, so that its services may start here. `None` if it only lost the disk's
         /// vote and may be alive.
         dead: Option<String>,
@@ -127,7 +127,7 @@ pub struct View<'a> {
     /// Whether this node is the leader.
     pub is_leading: bool,
     /// The voter-set epoch in the cluster store. `state` gets it later.
-    pub charter: Charter,
+    pub membership_epoch: MembershipEpoch,
     /// The failover method. `None` unless each node has half of the votes and the peer cannot be using a different
     /// method.
     pub means: Option<FailoverMethod>,
@@ -246,12 +246,12 @@ impl TwoNodeFailover {
     #[must_use]
     pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<FailoverMethod> {
         self.failover_method(view)
-            .filter(|method| *method == FailoverMethod::Fencing || self.vote(now, view.charter) == Vote::Free)
+            .filter(|method| *method == FailoverMethod::Fencing || self.vote(now, view.membership_epoch) == Vote::Free)
     }
 
     /// The state of the quorum disk's vote when it was last read.
     #[must_use]
-    pub fn vote(&self, now: Instant, epoch: Charter) -> Vote {
+    pub fn vote(&self, now: Instant, epoch: MembershipEpoch) -> Vote {
         self.quorum_disk.vote(now, epoch)
     }
 
@@ -362,8 +362,9 @@ impl TwoNodeFailover {
 
     fn rewrite_voters(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
         self.stage = FailoverStage::Rewriting;
-        let epoch = Charter { number: view.charter.number + 1, random: next_generation(&mut self.seed) };
-        actions.push(Action::Rewrite { charter: epoch, dead, since });
+        let epoch =
+            MembershipEpoch { number: view.membership_epoch.number + 1, random: next_generation(&mut self.seed) };
+        actions.push(Action::Rewrite { membership_epoch: epoch, dead, since });
     }
 
     /// Starts or retries fencing or claiming once its delay has ended.
@@ -405,7 +406,10 @@ impl TwoNodeFailover {
     /// Keeps this node's mark on the quorum disk in line with the stage. A winning claim is never withdrawn; the next
     /// mark names a later voter-set epoch.
     fn update_mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let mark = QuorumMark { charter: view.charter, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
+        let mark = QuorumMark {
+            membership_epoch: view.membership_epoch,
+            claims: matches!(self.stage, FailoverStage::Claiming { .. }),
+        };
         if view.means == Some(FailoverMethod::Register)
             && self.stage != FailoverStage::Rewriting
             && self.quorum_disk.begin(now, mark)

@@ -130,7 +130,7 @@ pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFai
 
 /// Where the instances of a service are, before a plan or after it.
 fn places(plan: &Plan, service: &str, is_after: bool) -> String {
-    let placements = plan.fates.iter().filter(|placement| placement.service == service);
+    let placements = plan.placements.iter().filter(|placement| placement.service == service);
     let places = placements
         .map(|placement| if is_after { &placement.after } else { &placement.before })
         .filter(|it| !it.nodes.is_empty());
@@ -142,14 +142,14 @@ fn places(plan: &Plan, service: &str, is_after: bool) -> String {
 fn write_services(predictor: &Predictor<'_>, plan: &Plan, text: &mut String) {
     let current = &predictor.predict(&SimulatedFailures::default()).plan;
     text.push_str("\n\nServices:");
-    let services: BTreeSet<&str> = plan.fates.iter().map(|placement| placement.service.as_str()).collect();
+    let services: BTreeSet<&str> = plan.placements.iter().map(|placement| placement.service.as_str()).collect();
     let (mut count, others) = (0, services.into_iter().filter(|it| !predictor.volumes.contains_key(*it)));
     for service in others {
         let (before, after) = (places(current, service, false), places(plan, service, true));
         if before != after {
             count += 1;
             let placement =
-                plan.fates.iter().find(|placement| placement.service == service && placement.reason.is_some());
+                plan.placements.iter().find(|placement| placement.service == service && placement.reason.is_some());
             let why = placement
                 .and_then(|placement| placement.reason.as_ref())
                 .map(|reason| format!(": {reason}"))
@@ -213,12 +213,12 @@ constraint order promote data-clone then start vip
         }
         let grantee = grants::Grantee { node: "a".into(), incarnation };
         let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
-        let (lost, version, judged) = (BTreeSet::new(), 0, None);
-        let force = grants::GrantEntry::Force { grantee, lost, version, found, generations, judged };
+        let (lost, version, expiry_checked_by) = (BTreeSet::new(), 0, None);
+        let force = grants::GrantEntry::Force { grantee, lost, version, found, generations, expiry_checked_by };
         apply(Entry::Grant { resource: "data".into(), entry: force });
         let claim = grants::HolderClaim { epoch: 1, incarnation, version: 1 };
         let replica = grants::Grantee { node: "b".into(), incarnation };
-        apply(Entry::Grant { resource: "data".into(), entry: grants::GrantEntry::Count { claim, replica } });
+        apply(Entry::Grant { resource: "data".into(), entry: grants::GrantEntry::AddInSync { claim, replica } });
         let configuration =
             commands::load(&effective::written(&state), SERVICES).expect("the configuration is valid").configuration;
         let revision =

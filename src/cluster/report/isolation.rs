@@ -174,7 +174,7 @@ impl Isolation {
     }
 
     fn services(&self, text: &mut String, configuration: &Configuration, plan: &Plan, matches: impl Fn(&str) -> bool) {
-        for service in distinct(plan.fates.iter().map(|placement| placement.service.as_str())) {
+        for service in distinct(plan.placements.iter().map(|placement| placement.service.as_str())) {
             if !matches(service.split(':').next().unwrap_or(service)) {
                 continue;
             }

@@ -22,7 +22,7 @@ pub fn instance(line: &ServiceLine) -> Value {
 pub fn plan(plan: &Plan) -> Value {
     json!({
         "nodes": list(&plan.nodes, |(name, state)| json!({ "name": name, "state": state })),
-        "resources": list(&plan.fates, |it| instance(&service_line(it))),
+        "resources": list(&plan.placements, |it| instance(&service_line(it))),
         "actions": list(&plan.actions, action),
     })
 }

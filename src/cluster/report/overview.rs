@@ -160,7 +160,7 @@ impl Overview {
         self.revision = state.revision();
         let node = |(name, state): &(String, NodeState)| NodeLine { name: name.clone(), state: *state };
         self.nodes = plan.nodes.iter().map(node).collect();
-        self.services = plan.fates.iter().map(service_line).collect();
+        self.services = plan.placements.iter().map(service_line).collect();
         let mut dependents = effective::dependents(&effective::configuration(state));
         let volume = |(resource, record): (&str, &crate::grants::Record)| VolumeLine {
             resource: resource.to_owned(),

@@ -53,7 +53,7 @@ impl PlacementReport {
         let orphans = scheduler::orphans(configuration, status);
         let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
         let parts = effective::primitives(configuration, service);
-        let placements = || plan.fates.iter().filter(|placement| parts.contains(&placement.service));
+        let placements = || plan.placements.iter().filter(|placement| parts.contains(&placement.service));
         let volumes = effective::granted_volumes(configuration);
         let mut advice = parts.iter().find_map(|part| {
             let command = volumes.get(part).and_then(|volume| empty_copies_command(state, volume));

@@ -26,7 +26,7 @@ pub(crate) fn remedy(
     plan: &Plan,
     service: &str,
 ) -> Option<Advice> {
-    let placements: Vec<&Placement> = plan.fates.iter().filter(|placement| placement.service == service).collect();
+    let placements: Vec<&Placement> = plan.placements.iter().filter(|placement| placement.service == service).collect();
     let volume = effective::granted_volumes(configuration).remove(service);
     let is_up = |placement: &&Placement| {
         !placement.after.nodes.is_empty() && (volume.is_none() || placement.after.role == Role::Promoted)

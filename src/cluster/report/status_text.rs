@@ -86,7 +86,7 @@ pub(crate) fn write_summary(text: &mut String, header: &StatusHeader, configurat
         let _ = writeln!(text, "  * Last change:  {at} by {by}: {description} (revision {number})");
     }
     let _ = writeln!(text, "  * {} nodes configured", plan.nodes.len());
-    let _ = writeln!(text, "  * {} resource instances configured", plan.fates.len());
+    let _ = writeln!(text, "  * {} resource instances configured", plan.placements.len());
     for warning in &header.warnings {
         let _ = writeln!(text, "  * WARNING: {warning}");
     }
@@ -131,7 +131,9 @@ fn write_service(text: &mut String, service: &Service, plan: &Plan, marks: &BTre
     let mark_of = |id: &String| marks.get(id).map(|mark| format!(" ({mark})")).unwrap_or_default();
     match &service.kind {
         ServiceKind::Primitive(primitive) => {
-            let Some(placement) = plan.fates.iter().find(|placement| placement.service == service.id) else { return };
+            let Some(placement) = plan.placements.iter().find(|placement| placement.service == service.id) else {
+                return;
+            };
             let mark = if placement.reason == Some(Reason::Unmanaged) { String::new() } else { mark_of(&service.id) };
             let _ = writeln!(text, "{indent}* {}\t({}):\t {}{mark}", service.id, primitive.agent, place(placement));
         }
@@ -164,7 +166,7 @@ fn place(placement: &Placement) -> String {
 
 /// Lists the instances of a clone by role. `leaf` is its primitive, or the first member of its group, which represents the group.
 fn write_instances(text: &mut String, leaf: &str, plan: &Plan, indent: &str) {
-    let placements: Vec<&Placement> = plan.fates.iter().filter(|placement| placement.service == leaf).collect();
+    let placements: Vec<&Placement> = plan.placements.iter().filter(|placement| placement.service == leaf).collect();
     let mut running = BTreeSet::new();
     for (role, title) in [(Role::Promoted, "Promoted"), (Role::Unpromoted, "Unpromoted"), (Role::Started, "Started")] {
         let with_role = placements.iter().filter(|placement| placement.before.role == role && !is_blocked(placement));

@@ -78,8 +78,8 @@ impl Sample {
 
     /// Grants `data` to `node`, after the lease of any holder has expired.
     pub(crate) fn grant_to(&mut self, node: &str) -> Result<(), Refusal> {
-        let (grantee, after, judged) = (self.grantee(node), self.record().epoch, Some(LeaderId::default()));
-        self.apply_grant(GrantEntry::Grant { grantee, after, generations: [(0, 0x7000)].into(), judged })
+        let (grantee, after, expiry_checked_by) = (self.grantee(node), self.record().epoch, Some(LeaderId::default()));
+        self.apply_grant(GrantEntry::Grant { grantee, after, generations: [(0, 0x7000)].into(), expiry_checked_by })
     }
 
     pub(crate) fn force_to(&mut self, node: &str) -> Result<(), Refusal> {
@@ -89,7 +89,7 @@ impl Sample {
             version: self.record().version,
             found: [(0, 0)].into(),
             generations: [(0, 0x9000)].into(),
-            judged: Some(LeaderId::default()),
+            expiry_checked_by: Some(LeaderId::default()),
         })
     }
 
@@ -98,7 +98,7 @@ impl Sample {
     }
 
     pub(crate) fn count_copy(&mut self, node: &str) -> Result<(), Refusal> {
-        self.apply_grant(GrantEntry::Count { claim: self.claim(), replica: self.grantee(node) })
+        self.apply_grant(GrantEntry::AddInSync { claim: self.claim(), replica: self.grantee(node) })
     }
 
     pub(crate) fn lose(&mut self, node: &str) {

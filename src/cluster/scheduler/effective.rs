@@ -527,7 +527,7 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
             version: 0,
             found: BTreeMap::from([(0, 2)]),
             generations: BTreeMap::from([(0, 4)]),
-            judged: None,
+            expiry_checked_by: None,
         };
         state.apply(leader, &Entry::Grant { resource: "data".into(), entry: force }).unwrap();
         let ranks = |state: &ClusterState| {
@@ -541,7 +541,7 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
         // Both replicas are in sync, and the Primary's daemon restarts immediately.
         let claim = grants::HolderClaim { epoch: 1, incarnation: start, version: 1 };
         let count =
-            grants::GrantEntry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
+            grants::GrantEntry::AddInSync { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
         state.apply(leader, &Entry::Grant { resource: "data".into(), entry: count }).unwrap();
         state
             .apply(leader, &Entry::Start { node: "a".into(), incarnation: Incarnation { counter: 2, ..start } })

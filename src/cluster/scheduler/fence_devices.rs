@@ -36,7 +36,7 @@ mod tests {
     use crate::sample::Sample;
 
     fn nodes_after_plan(sample: &Sample, service: &str) -> Vec<String> {
-        sample.plan().fates.into_iter().find(|it| it.service == service).unwrap().after.nodes
+        sample.plan().placements.into_iter().find(|it| it.service == service).unwrap().after.nodes
     }
 
     #[test]

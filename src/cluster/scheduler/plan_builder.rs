@@ -25,7 +25,7 @@ impl Scheduler<'_> {
         self.record_block_reasons();
         let nodes = self.nodes.iter().map(describe_node).collect();
         let (fencing_delays, next_change) = (self.fencing_delays(), self.next_change());
-        Plan { nodes, fates: self.service_results(&done), actions, order, fencing_delays, next_change }
+        Plan { nodes, placements: self.service_results(&done), actions, order, fencing_delays, next_change }
     }
 
     /// For each action in the plan, the actions that must finish before it begins.

@@ -20,7 +20,8 @@ pub struct OperationId {
     /// The leader that sent the request.
     pub leader: LeaderId,
     /// The number of that leader's transition. It is unrelated to the rounds that confirm leadership.
-    pub round: u64,
+    #[serde(rename = "round")]
+    pub transition: u64,
     /// The index of the step in that transition.
     pub step: usize,
 }

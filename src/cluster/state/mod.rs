@@ -35,7 +35,7 @@ use changes::{ChangeJournal, ChangedKey};
 use grants::{CopyEntry, GrantEntry, GrantLedger, GrantRefusal};
 use history::Report;
 use shimai_model::lookup::Object;
-pub use shimai_model::member::{Charter, Incarnation};
+pub use shimai_model::member::{Incarnation, MembershipEpoch};
 use shimai_model::mutants::Mutant;
 use timeline::{FencingProgress, Timeline};
 
@@ -99,7 +99,7 @@ pub struct ClusterState {
     /// The cluster's name.
     pub name: String,
     /// The current voter-set epoch.
-    pub charter: Charter,
+    pub membership_epoch: MembershipEpoch,
     /// Members by name.
     pub members: BTreeMap<String, Member>,
     /// Members that are about to leave. They keep their vote until the removal is committed.
@@ -140,7 +140,8 @@ pub enum Entry {
         /// The cluster's name.
         name: String,
         /// The first voter-set epoch.
-        charter: Charter,
+        #[serde(rename = "charter")]
+        membership_epoch: MembershipEpoch,
     },
     /// Adds a member, or updates its addresses or certificate.
     Admit {
@@ -192,7 +193,8 @@ pub enum Entry {
     /// Records that one voter continues alone, in a new voter-set epoch.
     Rewrite {
         /// The new voter-set epoch.
-        charter: Charter,
+        #[serde(rename = "charter")]
+        membership_epoch: MembershipEpoch,
         /// The other voter, if it was confirmed dead. Otherwise it may be alive, and is treated like any lost node.
         #[serde(default, alias = "lost")]
         dead: Option<String>,
@@ -289,7 +291,8 @@ pub enum Refusal {
     },
     /// The voter set was rewritten meanwhile.
     #[error("the membership epoch is {latest}, so {found} is not the next one")]
-    Charter {
+    #[serde(rename = "Charter")]
+    MembershipEpoch {
         /// The number of the current voter-set epoch.
         latest: u64,
         /// The number of the voter-set epoch in the entry.
@@ -393,7 +396,7 @@ impl ClusterState {
 
     fn apply_entry(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         match entry {
-            Entry::Found { name, charter: epoch } => self.create(name, *epoch),
+            Entry::Found { name, membership_epoch: epoch } => self.create(name, *epoch),
             Entry::Admit { node, member } => self.add_member(node, member),
             Entry::Leave { node } => self.begin_removal(node),
             Entry::Dismiss { node } => self.remove_member(node),
@@ -416,7 +419,7 @@ impl ClusterState {
                 Ok(())
             }
             Entry::Arm { starts: incarnations } => self.arm(incarnations),
-            Entry::Rewrite { charter: epoch, dead } => self.rewrite_voters(*epoch, dead.as_deref()),
+            Entry::Rewrite { membership_epoch: epoch, dead } => self.rewrite_voters(*epoch, dead.as_deref()),
             Entry::Grant { resource, entry } => self.apply_grant(by, resource, entry),
             Entry::Transaction { transaction, revision, .. } => {
                 self.apply_transaction(transaction, revision.as_deref())
@@ -428,7 +431,7 @@ impl ClusterState {
 
     fn apply_grant(&mut self, by: LeaderId, resource: &str, entry: &GrantEntry) -> Result<(), Refusal> {
         // A node that was only cut off may still run the volume, on a disk that is too small or about to be deleted.
-        if let GrantEntry::Count { replica: grantee, .. } | GrantEntry::Force { grantee, .. } = entry
+        if let GrantEntry::AddInSync { replica: grantee, .. } | GrantEntry::Force { grantee, .. } = entry
             && self.catalog.volumes.get(resource).is_some_and(|volume| volume.is_unprepared(&grantee.node))
             && !Mutant::CountUnpreparedCopy.active()
         {
@@ -442,11 +445,11 @@ impl ClusterState {
         Ok(())
     }
 
-    fn create(&mut self, name: &str, epoch: Charter) -> Result<(), Refusal> {
-        if self.charter != Charter::default() {
+    fn create(&mut self, name: &str, epoch: MembershipEpoch) -> Result<(), Refusal> {
+        if self.membership_epoch != MembershipEpoch::default() {
             return Err(Refusal::Founded(self.name.clone()));
         }
-        (self.name, self.charter) = (name.to_owned(), epoch);
+        (self.name, self.membership_epoch) = (name.to_owned(), epoch);
         Ok(())
     }
 
@@ -527,12 +530,12 @@ impl ClusterState {
         Ok(())
     }
 
-    fn rewrite_voters(&mut self, epoch: Charter, dead: Option<&str>) -> Result<(), Refusal> {
-        let latest = self.charter.number;
+    fn rewrite_voters(&mut self, epoch: MembershipEpoch, dead: Option<&str>) -> Result<(), Refusal> {
+        let latest = self.membership_epoch.number;
         if epoch.number != latest + 1 {
-            return Err(Refusal::Charter { latest, found: epoch.number });
+            return Err(Refusal::MembershipEpoch { latest, found: epoch.number });
         }
-        self.charter = epoch;
+        self.membership_epoch = epoch;
         self.armed.clear();
         // Clear the dead node's status, so that the next plan does not fence it again.
         self.status.nodes.extend(dead.map(|node| (node.to_owned(), NodeStatus::default())));
@@ -629,10 +632,14 @@ mod tests {
     #[test]
     fn voter_set_epoch_must_increase_by_one() {
         let mut state = ClusterState::default();
-        apply_entry(&mut state, Entry::Found { name: "c".into(), charter: Charter { number: 1, random: 5 } }).unwrap();
-        let rewrite = |number| Entry::Rewrite { charter: Charter { number, random: 6 }, dead: None };
+        apply_entry(
+            &mut state,
+            Entry::Found { name: "c".into(), membership_epoch: MembershipEpoch { number: 1, random: 5 } },
+        )
+        .unwrap();
+        let rewrite = |number| Entry::Rewrite { membership_epoch: MembershipEpoch { number, random: 6 }, dead: None };
         apply_entry(&mut state, rewrite(2)).unwrap();
-        assert_eq!(apply_entry(&mut state, rewrite(2)), Err(Refusal::Charter { latest: 2, found: 2 }));
+        assert_eq!(apply_entry(&mut state, rewrite(2)), Err(Refusal::MembershipEpoch { latest: 2, found: 2 }));
     }
 
     #[test]

@@ -47,5 +47,6 @@ fn awaits_recovery(records: &[OperationRecord]) -> bool {
 /// The root of the independently recovering branch that contains `member`; `None` for the main group.
 fn branch<'a>(policy: &'a Policy, member: &'a str) -> Option<&'a str> {
     let mut ancestors = std::iter::successors(Some(member), |member| policy.branches.get(*member)?.parent.as_deref());
-    ancestors.find(|member| policy.branches.get(*member).is_some_and(|branch| branch.bond != FailurePolicy::Whole))
+    ancestors
+        .find(|member| policy.branches.get(*member).is_some_and(|branch| branch.failure_policy != FailurePolicy::Whole))
 }

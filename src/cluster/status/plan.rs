@@ -13,7 +13,7 @@ pub struct Plan {
     /// The nodes by name, each with its state.
     pub nodes: Vec<(String, NodeState)>,
     /// The placement of every primitive, in configuration order. A clone has one entry per running or planned instance.
-    pub fates: Vec<Placement>,
+    pub placements: Vec<Placement>,
     /// The actions, in a valid execution order.
     pub actions: Vec<Action>,
     /// The ordering edges, as indices into `actions`: the first must finish before the second starts.
@@ -39,9 +39,9 @@ impl Plan {
 
     /// The source and target nodes of the service's live migration, if the plan has one.
     #[must_use]
-    pub fn journey(&self, service: &str) -> Option<(&str, &str)> {
+    pub fn migration(&self, service: &str) -> Option<(&str, &str)> {
         let arrival = self.actions.iter().find(|it| it.service == service && it.task == Task::MigrateFrom)?;
-        let placement = self.fates.iter().find(|placement| placement.service == service)?;
+        let placement = self.placements.iter().find(|placement| placement.service == service)?;
         let source = placement.before.nodes.iter().find(|node| **node != arrival.node)?;
         Some((source.as_str(), arrival.node.as_str()))
     }
@@ -209,7 +209,7 @@ impl fmt::Display for Plan {
             writeln!(f, "  {name}: {state}")?;
         }
         writeln!(f, "\nServices:")?;
-        for Placement { service, before, after, reason } in &self.fates {
+        for Placement { service, before, after, reason } in &self.placements {
             write!(f, "  {service}: {before}")?;
             if before != after {
                 write!(f, " -> {after}")?;

@@ -62,7 +62,7 @@ fn start_request(
     VolumeRequest { resource, order, done }: VolumeRequest,
     events: &UnboundedSender<ReplicaEvent<TenureFacts>>,
 ) {
-    if matches!(order, Order::Stop | Order::StepDown | Order::Abdicate) {
+    if matches!(order, Order::Stop | Order::StepDown | Order::RevokeTenure) {
         // No replica can close the clients of a restart, and a mount cannot stop while its device waits among them.
         node.restarts.end(&resource);
     }

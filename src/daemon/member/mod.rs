@@ -165,7 +165,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         true => (consensus::RaftTiming::TIGHT, LeaseTiming::TIGHT),
         false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
     };
-    let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
+    let settings = Settings { folder: dir, listen, raft_timing, timing, host };
     let manager = match Manager::start(settings, resumption, volume_requests, replica_events, rollouts).await {
         Ok(manager) => Arc::new(manager),
         Err(StartError::Store(StoreError::Missing { path })) => {
@@ -282,7 +282,7 @@ async fn bring_down(node: Arc<Node>, name: String) -> Result<(), RequestError> {
             result?;
         } else {
             // A Primary that has lost a peer or its lease waits for the manager's decision, which will not come.
-            tokio::join!(down, running.command(Command::Abdicate)).0?;
+            tokio::join!(down, running.command(Command::RevokeTenure)).0?;
         }
     }
     node.unmanage_one(&name);

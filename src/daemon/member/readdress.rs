@@ -42,7 +42,7 @@ pub(crate) async fn readdress(
     };
     if let Some(state) = state.as_ref().filter(|state| state.members.contains_key(name)) {
         let (members, now) = (manager.as_ref().map(|it| it.consensus().members()).unwrap_or_default(), clock::now());
-        let last_contact = |member: &str| members.get(member).and_then(|it| it.heard);
+        let last_contact = |member: &str| members.get(member).and_then(|it| it.last_contact);
         check_members(state, &new, |it| it == name || last_contact(it).is_some_and(|at| now.since(at) < SILENT_AFTER))?;
     }
     let mut stored = NewAddresses::read(&dir);

@@ -113,7 +113,7 @@ impl Cache {
             }
             view.findings.extend(found);
         }
-        view.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, &view)).await;
+        view.last_checks = self.update_check_times(node, |check_times| record_verifies(check_times, &view)).await;
         view
     }
 

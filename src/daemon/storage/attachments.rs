@@ -76,7 +76,7 @@ pub(crate) async fn end_abandoned(manager: Weak<Manager>) -> Option<()> {
         let state = states.current_and_update();
         let offline: Vec<_> = attachments(&state).filter(|(_, it)| !catalog::is_online(&state, &it.node)).collect();
         let has_quorum = manager.upgrade()?.current_state().is_some();
-        let is_leader = manager.upgrade()?.consensus().leadership().current().reign.is_some();
+        let is_leader = manager.upgrade()?.consensus().leadership().current().leader_term.is_some();
         let timeout = SELF_STOP_TIMEOUT + manager.upgrade()?.longest_lease_timing().extension();
         offline_since.retain(|id, _| has_quorum && offline.iter().any(|(_, it)| it.id == *id));
         for (name, Attachment { id, node, .. }) in &offline {

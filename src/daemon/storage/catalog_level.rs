@@ -24,7 +24,7 @@ pub(super) async fn run(manager: &Weak<Manager>) {
     let mut quorum = consensus.has_quorum();
     drop(consensus);
     loop {
-        let is_leader = leadership.current_and_update().reign.is_some();
+        let is_leader = leadership.current_and_update().leader_term.is_some();
         let has_quorum = quorum.current_and_update();
         let due = due_level(&states.current_and_update(), is_leader).filter(|_| has_quorum);
         if let Some(level) = due {

@@ -27,7 +27,7 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
     let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
     drop(consensus);
     loop {
-        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
+        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().leader_term.is_some());
         let catalog = &state.catalog;
         let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
         if is_leader && catalog::needs_leader_pass(&state) || has_copy_changes {

@@ -66,7 +66,7 @@ pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let mut rearranger = Rearranger::default();
     let mut lost_files = LostFiles::default();
     loop {
-        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
+        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().leader_term.is_some());
         match manager.upgrade().filter(|_| is_leader) {
             Some(manager) => {
                 relocator.run_pass(&manager, &state).await;

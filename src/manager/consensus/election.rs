@@ -141,7 +141,7 @@ impl Inner {
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
             let now = clock::now();
             self.transport.set_distance(self.distance());
-            let leader_term = leadership.current_and_update().reign;
+            let leader_term = leadership.current_and_update().leader_term;
             self.record_majority_contact(leader_term.and_then(|it| self.candidacy.started_at(it.id.term)));
             let last_contact = match is_leader {
                 true if is_alone => self.record_majority_contact(Some(now)),

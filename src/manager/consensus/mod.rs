@@ -64,7 +64,7 @@ pub use proposals::{ConfirmError, ProposeError};
 use shimai_cluster::catalog::is_online;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::state::stored::StoredEntry;
-use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
+use shimai_cluster::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, MembershipEpoch, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::tcp::SocketError;
@@ -164,7 +164,7 @@ pub struct MemberStatus {
     pub is_leaving: bool,
     /// When the last message from the member arrived. Now for this member itself, and for an online learner to which
     /// this one needs no connection.
-    pub heard: Option<Instant>,
+    pub last_contact: Option<Instant>,
     /// The incarnation that sent that message. The log may not have it yet.
     pub start: Option<Incarnation>,
     /// The network paths to the member. Empty for this member itself, and for such a learner.
@@ -198,7 +198,7 @@ pub(super) struct Inner {
     pub(super) settings: Settings,
     pub(super) node: String,
     number: u64,
-    pub(super) epoch: Charter,
+    pub(super) epoch: MembershipEpoch,
     incarnation: Incarnation,
     raft: Raft<Types>,
     runtime: Handle,
@@ -307,14 +307,24 @@ impl Consensus {
     /// # Errors
     /// The store cannot be written, or the addresses cannot be bound again. The member then stays inactive until the
     /// call is repeated with the same `epoch`.
-    pub async fn go_alone(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
+    pub async fn go_alone(
+        &self,
+        epoch: MembershipEpoch,
+        dead: Option<String>,
+        since: Instant,
+    ) -> Result<(), StartError> {
         let consensus = self.clone();
         // Spawn on the member's runtime, so that the work cannot be cancelled halfway and the new tasks run there.
         let work = self.0.runtime.spawn(boxed(async move { consensus.restart_in_epoch(epoch, dead, since).await }));
         work.await.map_err(|error| StartError::Thread(error.into()))?
     }
 
-    async fn restart_in_epoch(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
+    async fn restart_in_epoch(
+        &self,
+        epoch: MembershipEpoch,
+        dead: Option<String>,
+        since: Instant,
+    ) -> Result<(), StartError> {
         let former = self.stop_instance().await;
         let store = Store::rewrite(&former.settings.folder, epoch, dead, former.machine.clone())?;
         let instance =
@@ -346,7 +356,7 @@ impl Consensus {
 
     /// The membership epoch that this member belongs to.
     #[must_use]
-    pub fn charter(&self) -> Charter {
+    pub fn membership_epoch(&self) -> MembershipEpoch {
         self.inner().epoch
     }
 
@@ -420,7 +430,7 @@ impl Consensus {
     }
 
     /// Commits an entry only if this member is the leader, and never forwards it. The entry names the leader that it
-    /// relies on: `Leadership::reign` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// relies on: `Leadership::leader_term` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
     /// There is no timeout: the call returns when the outcome is known or leadership is lost.
     ///
     /// # Errors
@@ -646,7 +656,7 @@ impl Inner {
             };
             let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));
             let (number, kind, paths) = (member.number, member.kind, peer.paths);
-            (name.clone(), MemberStatus { number, kind, votes, is_leaving, heard: last_contact, start, paths })
+            (name.clone(), MemberStatus { number, kind, votes, is_leaving, last_contact, start, paths })
         };
         state.members.iter().map(status).collect()
     }

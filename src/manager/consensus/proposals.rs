@@ -93,7 +93,7 @@ impl Inner {
     /// Waits until the entries from the start of this leadership are applied. A leader that restarts and resumes in the
     /// same term may have an uncommitted entry, and openraft does not wait for that.
     async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
-        let last_log = self.channels.leadership.current().reign.map(|leader_term| leader_term.last_log);
+        let last_log = self.channels.leadership.current().leader_term.map(|leader_term| leader_term.last_log);
         let rest = deadline.saturating_duration_since(Deadline::now());
         let wait = self.raft.wait(Some(rest));
         let applied = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
@@ -107,7 +107,7 @@ impl Inner {
         loop {
             let leader = leadership.current_and_update();
             let response = match &leader.leader {
-                _ if leader.reign.is_some() => self.propose_here(entry.clone()).await,
+                _ if leader.leader_term.is_some() => self.propose_here(entry.clone()).await,
                 Some(node) => self.propose_to(node, &entry).await,
                 None => Err(ProposeError::NoLeader),
             };

@@ -19,7 +19,7 @@ pub struct Leadership {
     /// This member's Raft term.
     pub term: u64,
     /// The current leader term, if this member is the leader.
-    pub reign: Option<LeaderTerm>,
+    pub leader_term: Option<LeaderTerm>,
 }
 
 /// One period in which this process is the leader. State from an earlier period is invalid.
@@ -40,7 +40,7 @@ impl Leadership {
     /// Whether this member is the leader.
     #[must_use]
     pub fn is_ours(&self) -> bool {
-        self.reign.is_some()
+        self.leader_term.is_some()
     }
 }
 
@@ -67,7 +67,7 @@ impl Inner {
             });
             let id = leader_id(term, self.number);
             self.channels.leadership.send_if_modified(|known| {
-                let leader_term = is_ours.then(|| match known.reign {
+                let leader_term = is_ours.then(|| match known.leader_term {
                     // A term has only one leader, so this is the same period.
                     Some(leader_term) if leader_term.id == id => leader_term,
                     _ => {
@@ -75,8 +75,8 @@ impl Inner {
                         LeaderTerm { number, id, since: earlier.take().unwrap_or_else(clock::now), last_log }
                     }
                 });
-                let new = Leadership { leader, term, reign: leader_term };
-                if new.leader != known.leader || new.reign != known.reign {
+                let new = Leadership { leader, term, leader_term };
+                if new.leader != known.leader || new.leader_term != known.leader_term {
                     let leader = new.leader.as_deref().unwrap_or("none");
                     tracing::info!(term, "leader: {leader}");
                 }

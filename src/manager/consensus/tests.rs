@@ -263,10 +263,10 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     assert_eq!(received, TRIO.map(|(name, _)| attribute(name)));
     let states: Vec<_> = nodes.iter().map(|node| node.consensus().latest()).collect();
     assert!(states.iter().all(|state| *state == states[0]));
-    assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
+    assert_eq!((states[0].name.as_str(), states[0].membership_epoch.number), ("test", 1));
 
     let leader = leader_of(&nodes);
-    let leader_term = nodes[leader].consensus().leadership().current().reign.expect("the node is the leader");
+    let leader_term = nodes[leader].consensus().leadership().current().leader_term.expect("the node is the leader");
     block_on(nodes[leader].consensus().confirm(LONG_TIMEOUT)).unwrap();
     let follower = (leader + 1) % 3;
     assert_eq!(block_on(nodes[follower].consensus().confirm(LONG_TIMEOUT)), Err(ConfirmError::NotLeader));
@@ -282,7 +282,9 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     nodes[follower].commit_marker("alone");
     let next = leader_of(&nodes);
     assert_ne!(next, leader);
-    assert!(nodes[next].consensus().leadership().current().reign.expect("the node is the leader").id > leader_term.id);
+    assert!(
+        nodes[next].consensus().leadership().current().leader_term.expect("the node is the leader").id > leader_term.id
+    );
     let before = nodes[follower].consensus().latest().members[nodes[leader].name].incarnation;
     nodes[leader].start();
     nodes[leader].wait_for_marker("alone");
@@ -328,14 +330,18 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     nodes[1].wait_for_marker("together");
     nodes[1].kill();
     nodes[0].wait("loses quorum without the other node", |consensus| !consensus.has_quorum().current());
-    let (start, leader_term) = (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().current().reign);
-    let (mut entries, epoch) = (nodes[0].consensus().entries(), Charter { number: 2, random: 5 });
+    let (start, leader_term) =
+        (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().current().leader_term);
+    let (mut entries, epoch) = (nodes[0].consensus().entries(), MembershipEpoch { number: 2, random: 5 });
     // Call it twice, as a caller would after an unknown outcome.
     (0..2).for_each(|_| block_on(nodes[0].consensus().go_alone(epoch, Some("b".into()), clock::now())).unwrap());
     nodes[0].commit_marker("alone");
     let consensus = nodes[0].consensus();
-    assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (epoch, epoch, start));
-    let now = consensus.leadership().current().reign.expect("it leads itself");
+    assert_eq!(
+        (consensus.membership_epoch(), consensus.latest().membership_epoch, consensus.incarnation()),
+        (epoch, epoch, start)
+    );
+    let now = consensus.leadership().current().leader_term.expect("it leads itself");
     assert!(
         leader_term.is_none_or(|before| before.number < now.number),
         "the term number must exceed that of the old history"
@@ -346,7 +352,7 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
 
     nodes[1].start();
     nodes[1].wait("learns that it is superseded", |consensus| consensus.is_superseded().current());
-    assert!(nodes[1].consensus().leadership().current().reign.is_none());
+    assert!(nodes[1].consensus().leadership().current().leader_term.is_none());
     assert!(!nodes[0].consensus().is_superseded().current());
     nodes[1].stop();
     block_on(joining::rejoin(nodes[1].dir.path(), &[nodes[0].address], None)).unwrap();
@@ -646,7 +652,7 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     });
     let nodes = cluster_of(nodes.into());
     let leader = leader_of(&nodes);
-    let (leader_term, other) = (nodes[leader].consensus().leadership().current().reign, &nodes[(leader + 1) % 3]);
+    let (leader_term, other) = (nodes[leader].consensus().leadership().current().leader_term, &nodes[(leader + 1) % 3]);
     let cut = |proxy: usize, passes_requests| {
         other.proxies[proxy].passes_requests.send(passes_requests).expect("the proxy is running")
     };
@@ -675,7 +681,7 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     cut(0, true);
     cut(1, true);
     other.wait_for_marker("without it");
-    assert_eq!(nodes[leader].consensus().leadership().current().reign, leader_term);
+    assert_eq!(nodes[leader].consensus().leadership().current().leader_term, leader_term);
 }
 
 #[test]
@@ -691,7 +697,7 @@ fn follower_whose_replies_are_lost_has_no_quorum() {
         other.wait("has a quorum", |consensus| consensus.has_quorum().current());
         other.proxies[0].passes_replies.send_replace(false);
         other.wait("misses a leader that hears it", |consensus| !consensus.has_quorum().current());
-        let received = leader.consensus().members()[other.name].heard.expect("it was heard");
+        let received = leader.consensus().members()[other.name].last_contact.expect("it was heard");
         let led_for = other.consensus().majority_heard();
         other.proxies[0].passes_replies.send_replace(true);
         led_for.is_none_or(|led_for| led_for.since(received) > other.timing.silence * 5 / 4)

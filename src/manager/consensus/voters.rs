@@ -86,7 +86,7 @@ impl Consensus {
         let (now, mut present) = (clock::now(), PresentMembers::default());
         for (name, member) in self.members() {
             present.votes.insert(name.clone(), member.votes);
-            if member.heard.is_some_and(|at| now.since(at) < ABSENT_AFTER) {
+            if member.last_contact.is_some_and(|at| now.since(at) < ABSENT_AFTER) {
                 // A new daemon replies before the log has its start.
                 let has_restarted = member.start.is_some() && member.start != state.start_of(&name);
                 let stays = has_restarted || !is_stopping(state, &name);
@@ -212,12 +212,13 @@ impl Inner {
         };
         let (now, members) = (clock::now(), self.members());
         // A leader that has just started has had no time to reach the others.
-        let elected_at = self.channels.leadership.current().reign.map(|leader_term| leader_term.since);
+        let elected_at = self.channels.leadership.current().leader_term.map(|leader_term| leader_term.since);
         let extension = state.timeouts().map(|it| LeaseTiming::of(it.value).extension()).unwrap_or_default();
         let (mut current, mut present, mut available) = (Votes::new(), BTreeSet::new(), BTreeSet::new());
         for (name, member) in members {
-            let is_present = member.heard.is_some_and(|at| now.since(at) < ABSENT_AFTER);
-            let may_return = member.heard.or(elected_at).is_some_and(|at| now.since(at) < REPLACE_AFTER + extension);
+            let is_present = member.last_contact.is_some_and(|at| now.since(at) < ABSENT_AFTER);
+            let may_return =
+                member.last_contact.or(elected_at).is_some_and(|at| now.since(at) < REPLACE_AFTER + extension);
             let is_available = (is_present || member.votes > 0 && may_return) && !has_shut_down(state, &name);
             present.extend(is_present.then(|| name.clone()));
             available.extend(is_available.then(|| name.clone()));
@@ -265,7 +266,7 @@ impl Inner {
 
     /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote.
     fn better_leader(&self, state: &ClusterState, view: &VotingView, is_exiting: bool) -> Option<String> {
-        let since = self.channels.leadership.current().reign?.since;
+        let since = self.channels.leadership.current().leader_term?.since;
         let (distance, node) = self.nearest_successor(state, view)?;
         let is_distant = self.is_much_nearer(distance) && clock::now().since(since) >= TRANSFER_AFTER;
         // A leader that is shutting down finishes its plan.

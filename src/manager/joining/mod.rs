@@ -48,7 +48,7 @@ pub use intent::{JoinFailure, JoinIntent};
 pub(super) use moved_store::IS_ACTIVE;
 pub use moved_store::MovedStore;
 pub use rebuild::{RebuildError, StoppedMember};
-use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
+use shimai_cluster::state::{Entry, Incarnation, Member, MemberKind, MembershipEpoch};
 use shimai_io::random::random_u64;
 pub use token::{JoinToken, TokenError};
 
@@ -127,10 +127,10 @@ pub(super) struct JoinRequest {
 pub(super) struct RejoinRequest {
     pub(super) addresses: Option<Vec<SocketAddr>>,
     #[serde(rename = "charter")]
-    pub(super) epoch: Option<Charter>,
+    pub(super) epoch: Option<MembershipEpoch>,
     /// The epoch in which the member last took part, if its store is lost or damaged and the epoch is certain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lost_in: Option<Charter>,
+    pub(super) lost_in: Option<MembershipEpoch>,
 }
 
 /// The reply to a successful join or rejoin.
@@ -138,7 +138,7 @@ pub(super) struct RejoinRequest {
 pub(crate) struct JoinReply {
     pub(super) number: u64,
     #[serde(rename = "charter")]
-    pub(super) epoch: Charter,
+    pub(super) epoch: MembershipEpoch,
     pub(super) members: BTreeMap<String, Member>,
     #[serde(rename = "papers")]
     pub(super) certificates: Option<MemberCertificates>,
@@ -178,7 +178,7 @@ pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<
     Identity::write(dir, &member, authority.certificate(), Some(&authority.key()))?;
     let identity = Identity::read(dir)?;
     let random = random_u64().map_err(StoreError::at(dir, "get random bytes for"))?;
-    let epoch = Charter { number: 1, random };
+    let epoch = MembershipEpoch { number: 1, random };
     let number = 1;
     let own_member = Member {
         number,
@@ -188,7 +188,7 @@ pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<
         incarnation: None,
     };
     let entries = vec![
-        Entry::Found { name: cluster.to_owned(), charter: epoch },
+        Entry::Found { name: cluster.to_owned(), membership_epoch: epoch },
         Entry::Admit { node: founder.node.clone(), member: own_member },
     ];
     let head = StoreHeader::new(identity.cluster(), founder.node.clone(), number, epoch);

@@ -11,7 +11,7 @@ use crate::consensus::NewAddresses;
 use crate::identity::{Authority, Identity, IdentityError, NodeKey, fingerprint_of_pem};
 use crate::store::{StoppedStore, StoreError};
 use shimai_cluster::catalog::Survivor;
-use shimai_cluster::state::{Charter, ClusterState, Member};
+use shimai_cluster::state::{ClusterState, Member, MembershipEpoch};
 use shimai_io::random::random_u64;
 use shimai_model::Error;
 
@@ -66,7 +66,7 @@ impl StoppedMember {
         let certificate = authority.sign(&survivor.node, &NodeKey::open(dir)?.request()?)?;
         let member = Member { addresses, fingerprint: fingerprint_of_pem(&certificate)?, ..known.clone() };
         let random = random_u64().map_err(StoreError::at(dir, "get random bytes for"))?;
-        let epoch = Charter { number: state.charter.number + 1, random };
+        let epoch = MembershipEpoch { number: state.membership_epoch.number + 1, random };
         let entries = survivor.entries(state, member, epoch, crate::status::now())?;
         NewAddresses::default().write(dir)?;
         Identity::write(dir, &certificate, authority.certificate(), Some(&authority.key()))?;

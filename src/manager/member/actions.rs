@@ -34,13 +34,15 @@ impl MemberTask {
 
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Insist(entry) => self.propose_until_committed((*entry).clone(), || Some(TaskEvent::Written(entry))),
+            Action::ProposeUntilCommitted(entry) => {
+                self.propose_until_committed((*entry).clone(), || Some(TaskEvent::Written(entry)))
+            }
             Action::Propose(entry) => self.propose(*entry),
             Action::Grant { resource, entry } => self.propose_grant(resource, entry),
             Action::Confirm(round) => self.confirm(round),
             Action::Renew(renewal) => self.renew(renewal),
             Action::Answer { node, answer: reply } => self.reply_to_holder(&node, reply),
-            Action::Demand { node, demand: node_request } => self.send_node_request(node, &node_request),
+            Action::Request { node, request } => self.send_node_request(node, &request),
             Action::Decline(declined) => self.decline(&declined),
             Action::Inquire(node, asked) => self.query_in_flight(node, asked),
             Action::Fence { node, how, delay, ticket } => self.fence(node, &how, delay, ticket),

@@ -44,7 +44,7 @@ impl MemberTask {
         }
         let new_events = new_events(&self.state, &self.node, self.consensus.incarnation(), self.alerting.last_event);
         let alert_event: Vec<AlertEvent> =
-            new_events.filter_map(|event| AlertEvent::of_happening(&self.state, event)).collect();
+            new_events.filter_map(|event| AlertEvent::of_timeline_event(&self.state, event)).collect();
         self.alerting.last_event = self.state.timeline.last();
         alert_event.iter().for_each(|alert_event| self.raise_alerts(alert_event));
     }
@@ -57,7 +57,7 @@ impl MemberTask {
         } else if seen != self.alerting.last_event {
             let events = self.state.timeline.after(seen).filter(|event| event.kind.is_storage());
             let alert_event: Vec<AlertEvent> =
-                events.filter_map(|event| AlertEvent::of_happening(&self.state, event)).collect();
+                events.filter_map(|event| AlertEvent::of_timeline_event(&self.state, event)).collect();
             alert_event.iter().for_each(|alert_event| self.raise_alerts(alert_event));
         }
     }

@@ -17,11 +17,11 @@ impl MemberTask {
             Err(why) => return call.refuse(why.to_string()),
         };
         call.answer(Vec::new());
-        let Some(resource) = probed_resource(&request) else { return self.notify_controller(Event::Demand(request)) };
+        let Some(resource) = probed_resource(&request) else { return self.notify_controller(Event::Request(request)) };
         let consensus = self.consensus.clone();
         self.spawn_for_controller(async move {
             publish_definition(&consensus, &resource).await;
-            Some(Event::Demand(request))
+            Some(Event::Request(request))
         });
     }
 

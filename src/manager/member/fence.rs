@@ -69,7 +69,7 @@ impl MemberTask {
         self.fencing.tell(Event::Requested(FenceRequest {
             node: node.to_owned(),
             incarnation,
-            wish: if how == "off" { FenceAction::Off } else { FenceAction::Reboot },
+            action: if how == "off" { FenceAction::Off } else { FenceAction::Reboot },
             by: self.node.clone(),
             attributes: known.map(|node| node.attributes).unwrap_or_default(),
             wait,

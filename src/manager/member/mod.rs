@@ -294,7 +294,7 @@ impl MemberTask {
                 () = std::future::ready(()), if !overtaken.is_empty() => {
                     overtaken.pop_front().into_iter().for_each(|call| member.on_call(call));
                 }
-                Some(replica_event) = replica_events.recv() => member.notify_controller(controller::Event::Word(replica_event)),
+                Some(replica_event) = replica_events.recv() => member.notify_controller(controller::Event::Replica(replica_event)),
                 Some((resource, report)) = copy_reports.recv() => member.controller.on_copy_report(&resource, report),
                 Some(request) = requests.recv() => member.on_request(request),
                 Some(report) = reports.recv() => member.on_fencing(report),
@@ -360,7 +360,7 @@ impl MemberTask {
             self.on_event(event);
         }
         if let Some(replica_event) = replica_event {
-            self.notify_controller(controller::Event::Word(replica_event));
+            self.notify_controller(controller::Event::Replica(replica_event));
         }
         if let Some(request) = request {
             self.on_call(request);
@@ -379,7 +379,7 @@ impl MemberTask {
             self.check_unapplied_timeouts();
             self.controller.set_quorum_ending(self.consensus.is_quorum_ending(&self.state));
         }
-        self.notify_controller(controller::Event::Look(self.membership_view()));
+        self.notify_controller(controller::Event::Poll(self.membership_view()));
         if cfg!(debug_assertions) {
             self.controller.check_audits();
         }
@@ -401,9 +401,9 @@ impl MemberTask {
         let stays_out = |name: &str| self.consensus.is_exiting(name) && !is_active(&self.consensus.latest(), name);
         let contacts = members
             .filter(|(name, _)| !stays_out(name))
-            .filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
+            .filter_map(|(name, it)| Some((name, Contact { received_at: it.last_contact?, start: it.start })));
         MembershipView {
-            charter: self.consensus.charter(),
+            membership_epoch: self.consensus.membership_epoch(),
             has_quorum: self.has_quorum,
             freezes: self.freezes_without_quorum(),
             is_vetoed: self.is_vetoed(),
@@ -529,7 +529,7 @@ impl MemberTask {
     }
 
     fn on_leader(&mut self, leadership: &Leadership) {
-        let leader_term = leadership.reign.map(|leader_term| LeaderTerm {
+        let leader_term = leadership.leader_term.map(|leader_term| LeaderTerm {
             number: leader_term.number,
             id: leader_term.id,
             since: leader_term.since,
@@ -540,7 +540,7 @@ impl MemberTask {
             self.renewing.clear();
             self.controller.set_has_unapplied_timeouts(false);
         }
-        self.notify_controller(controller::Event::Reign(leader_term));
+        self.notify_controller(controller::Event::Leadership(leader_term));
     }
 
     fn on_quorum(&mut self, has_quorum: bool) {

@@ -25,7 +25,7 @@ use shimai_cluster::grants::{
     FailoverMethod, Grantee, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, Vote,
 };
 use shimai_cluster::scheduler::effective;
-use shimai_cluster::state::{Charter, Entry, MemberKind};
+use shimai_cluster::state::{Entry, MemberKind, MembershipEpoch};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -157,7 +157,11 @@ impl MemberTask {
         tracing::warn!("{peer} has lost its cluster store; this node becomes the only voter so that {peer} can rejoin");
         self.two_node.is_replacing_peer = true;
         self.consensus.stand_aside(true);
-        self.become_sole_voter(Charter { number: self.consensus.charter().number + 1, random }, None, now);
+        self.become_sole_voter(
+            MembershipEpoch { number: self.consensus.membership_epoch().number + 1, random },
+            None,
+            now,
+        );
     }
 
     fn quorum_disk(&self) -> Option<&AbsolutePath> {
@@ -182,7 +186,7 @@ impl MemberTask {
     fn quorum_disk_error(&self, now: Instant) -> Option<String> {
         let (disk, other) = self.quorum_disk().zip(self.two_node.other.as_ref())?;
         let unknown = || format!("{} does not respond, or {other} has not written to it", disk.0);
-        match self.two_node.pair.vote(now, self.consensus.charter()) {
+        match self.two_node.pair.vote(now, self.consensus.membership_epoch()) {
             Vote::Free => self
                 .two_node
                 .ready_tiebreaker
@@ -199,7 +203,7 @@ impl MemberTask {
         // A peer whose firewall admits no connection never replies. But with two voters, a quorum shows that it is alive.
         let is_overdue = self.two_node.last_contact.is_some_and(|at| now.since(at) >= lease);
         let counts_as_heard = (is_overdue && self.has_quorum && self.only_peer_can_serve()).then_some(now);
-        if let Some((at, incarnation)) = other.and_then(|other| counts_as_heard.or(other.heard).zip(other.start))
+        if let Some((at, incarnation)) = other.and_then(|other| counts_as_heard.or(other.last_contact).zip(other.start))
             && self.two_node.last_contact.is_none_or(|before| before < at)
         {
             (self.two_node.last_contact, self.two_node.is_loss_reported) = (Some(at), false);
@@ -278,7 +282,7 @@ impl MemberTask {
             state: &self.state,
             voters: &self.two_node.other.iter().chain([&self.node]).cloned().collect(),
             is_leading: self.has_quorum && self.controller.is_leading(),
-            charter: self.consensus.charter(),
+            membership_epoch: self.consensus.membership_epoch(),
             means: self.two_node.tiebreaker,
             is_vetoed: self.is_vetoed() || self.has_store_failed() || self.consensus.is_store_stalled(),
         };
@@ -319,7 +323,9 @@ impl MemberTask {
                     .drain(..)
                     .for_each(|it| _ = it.send(Err(RequestRefusal::PeerClaimedDisk))),
                 TwoNodeAction::Mark(mark) => self.exchange_marks(mark),
-                TwoNodeAction::Rewrite { charter: epoch, dead, since } => self.become_sole_voter(epoch, dead, since),
+                TwoNodeAction::Rewrite { membership_epoch: epoch, dead, since } => {
+                    self.become_sole_voter(epoch, dead, since)
+                }
             }
         }
     }
@@ -363,7 +369,7 @@ impl MemberTask {
         self.notify_two_node(TwoNodeEvent::Buried);
     }
 
-    fn become_sole_voter(&self, epoch: Charter, dead: Option<String>, since: Instant) {
+    fn become_sole_voter(&self, epoch: MembershipEpoch, dead: Option<String>, since: Instant) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         spawn(async move {
             while let Err(error) = consensus.go_alone(epoch, dead.clone(), since).await {
@@ -377,7 +383,10 @@ impl MemberTask {
     }
 
     pub(super) fn on_sole_voter(&mut self) {
-        tracing::warn!("this node is now the only voter, in membership epoch {}", self.consensus.charter().number);
+        tracing::warn!(
+            "this node is now the only voter, in membership epoch {}",
+            self.consensus.membership_epoch().number
+        );
         (self.two_node.last_contact, self.two_node.is_loss_reported) = (None, false);
         (self.two_node.other, self.two_node.tiebreaker, self.two_node.is_replacing_peer) = (None, None, false);
         self.notify_two_node(TwoNodeEvent::Rewritten);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::directory;
 use super::directory::{Copies, FileIdentity, FileStamp};
 use super::record;
-use shimai_cluster::state::Charter;
+use shimai_cluster::state::MembershipEpoch;
 
 const FILE: &str = "log-end";
 
@@ -29,7 +29,7 @@ pub(super) struct Position {
     pub(super) end: u64,
     /// The member's voter-set epoch, which stays known here if the log is lost.
     #[serde(rename = "charter")]
-    pub(super) epoch: Charter,
+    pub(super) epoch: MembershipEpoch,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::directory::{Copies, FileIdentity, FileStamp};
 use super::end_mark::{EndMark, MarkState, Position};
 use super::{StoreError, Types, directory, from_json, record};
-use shimai_cluster::state::{Charter, Incarnation, Member};
+use shimai_cluster::state::{Incarnation, Member, MembershipEpoch};
 
 /// The version of the file format.
 const VERSION: u32 = 1;
@@ -57,7 +57,7 @@ pub(crate) struct StoreHeader {
     pub(crate) number: u64,
     /// The membership epoch that the member belongs to.
     #[serde(rename = "charter")]
-    pub(crate) epoch: Charter,
+    pub(crate) epoch: MembershipEpoch,
     /// The member's recent incarnations, oldest first.
     pub(crate) starts: Vec<Incarnation>,
     /// The member list at the time of joining, used until the log has caught up.
@@ -70,7 +70,8 @@ pub(crate) struct StoreHeader {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum LogChange {
     Start(Incarnation),
-    Charter(Charter),
+    #[serde(rename = "Charter")]
+    MembershipEpoch(MembershipEpoch),
     Vote(Vote<u64>),
     Committed(Option<LogId<u64>>),
     Append(LogEntry),
@@ -93,7 +94,7 @@ pub(super) struct MemoryLog {
 
 impl StoreHeader {
     /// The header for a member's new store.
-    pub(crate) fn new(cluster: String, node: String, number: u64, epoch: Charter) -> Self {
+    pub(crate) fn new(cluster: String, node: String, number: u64, epoch: MembershipEpoch) -> Self {
         let (starts, members) = (Vec::new(), BTreeMap::new());
         Self { version: VERSION, cluster, node, number, epoch, starts, members, binding: None }
     }
@@ -134,7 +135,7 @@ impl MemoryLog {
                 let surplus = self.header.starts.len().saturating_sub(STARTS_MAX);
                 self.header.starts.drain(..surplus);
             }
-            LogChange::Charter(epoch) => self.header.epoch = epoch,
+            LogChange::MembershipEpoch(epoch) => self.header.epoch = epoch,
             LogChange::Vote(vote) => self.vote = Some(vote),
             LogChange::Committed(committed) => self.committed = committed,
             LogChange::Append(entry) => drop(self.entries.insert(entry.log_id.index, Arc::new(entry))),
@@ -243,7 +244,7 @@ impl Journal {
     }
 
     /// Prepares the file for appending: removes a torn record, sets the end mark and reserves space.
-    pub(super) fn activate(&mut self, epoch: Charter) -> io::Result<()> {
+    pub(super) fn activate(&mut self, epoch: MembershipEpoch) -> io::Result<()> {
         if self.has_torn_tail {
             self.file.set_len(self.end)?;
         }
@@ -274,7 +275,8 @@ impl Journal {
         self.file.sync_data()?;
         self.end += bytes.len() as u64;
         if let Some(mark) = &mut self.mark {
-            let newest = |old, change: &LogChange| if let LogChange::Charter(new) = change { *new } else { old };
+            let newest =
+                |old, change: &LogChange| if let LogChange::MembershipEpoch(new) = change { *new } else { old };
             let epoch = changes.iter().fold(mark.position().epoch, newest);
             mark.set(Position { log: self.id, end: self.end, epoch })?;
         }
@@ -369,7 +371,7 @@ impl Journal {
         Ok(Self { base: end, ..Self::new(path, file, crc32c::crc32c(&header), end) })
     }
 
-    fn switch_to(&mut self, new: Self, epoch: Charter) -> io::Result<()> {
+    fn switch_to(&mut self, new: Self, epoch: MembershipEpoch) -> io::Result<()> {
         self.is_broken = true;
         directory::commit_temporary(&new.file, &self.path)?;
         // Closing the old file frees its space for the reserve of the new one.
@@ -409,7 +411,7 @@ mod tests {
     use super::*;
 
     fn journal(dir: &Path) -> (Journal, MemoryLog) {
-        let header = StoreHeader::new("cluster".into(), "a".into(), 1, Charter::default());
+        let header = StoreHeader::new("cluster".into(), "a".into(), 1, MembershipEpoch::default());
         Journal::create(&dir.join("log"), header, Vec::new()).unwrap()
     }
 

@@ -39,7 +39,7 @@ pub(crate) use journal::StoreHeader;
 use journal::{Journal, LogChange, LogEntry, MemoryLog};
 pub(crate) use log::LogStore;
 use shimai_cluster::state::stored::StoredEntry;
-use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
+use shimai_cluster::state::{Entry, Incarnation, MembershipEpoch, Refusal};
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::random::random_u64;
 use snapshot::SnapshotFile;
@@ -176,7 +176,7 @@ impl Store {
     }
 
     /// The voter-set epoch in which this member last took part, if its store is lost or damaged and the epoch is certain.
-    pub(crate) fn epoch_of_lost_store(dir: &Path) -> Option<Charter> {
+    pub(crate) fn epoch_of_lost_store(dir: &Path) -> Option<MembershipEpoch> {
         let _lock = lock_directory(dir).ok().filter(|_| !is_unverified(dir))?;
         let opened = read_log(dir).and_then(|(_, log)| StateMachine::open(dir, log.header.number, log.purged));
         match (opened, EndMark::read(&dir.join("log"))) {
@@ -222,7 +222,7 @@ impl Store {
     /// The store cannot be used, or written.
     pub(crate) fn rewrite(
         dir: &Path,
-        epoch: Charter,
+        epoch: MembershipEpoch,
         dead: Option<String>,
         machine: StateMachine,
     ) -> Result<Self, StoreError> {
@@ -231,7 +231,8 @@ impl Store {
         let (mut journal, mut log) = read_log(dir)?;
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
         if log.header.epoch != epoch {
-            let changes = new_epoch_changes(&log, &machine, epoch, vec![Entry::Rewrite { charter: epoch, dead }]);
+            let changes =
+                new_epoch_changes(&log, &machine, epoch, vec![Entry::Rewrite { membership_epoch: epoch, dead }]);
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
             changes.into_iter().for_each(|change| log.apply(change));
         }
@@ -265,13 +266,18 @@ fn last_beyond_log(log: &MemoryLog, machine: &StateMachine) -> Option<LogId<u64>
 }
 
 /// The changes that make the member of `log` the only voter of `epoch`, and append `entries`.
-fn new_epoch_changes(log: &MemoryLog, machine: &StateMachine, epoch: Charter, entries: Vec<Entry>) -> Vec<LogChange> {
+fn new_epoch_changes(
+    log: &MemoryLog,
+    machine: &StateMachine,
+    epoch: MembershipEpoch,
+    entries: Vec<Entry>,
+) -> Vec<LogChange> {
     let last = last_beyond_log(log, machine).or(log.last());
     let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
     let term = voted.max(last.map_or(0, |last| last.leader_id.term));
     let next = last.map_or(0, |last| last.index + 1);
     let mut changes = Vec::from_iter(missed_purge(log, machine));
-    changes.push(LogChange::Charter(epoch));
+    changes.push(LogChange::MembershipEpoch(epoch));
     changes.extend(sole_voter_changes(log.header.number, term, next, entries));
     changes
 }

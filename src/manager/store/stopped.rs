@@ -9,7 +9,7 @@ use super::{
     Copies, DirectoryLock, StateMachine, StoreError, UNVERIFIED_FILE, lock_directory, new_epoch_changes, read_log_with,
     replace,
 };
-use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member};
+use shimai_cluster::state::{ClusterState, Entry, LeaderId, Member, MembershipEpoch};
 use shimai_io::watched::Watched;
 
 /// A locked store, and the state after its last entry.
@@ -65,7 +65,7 @@ impl StoppedStore {
     }
 
     /// Makes this member the only voter of `epoch`, and commits its whole log with `entries`, in one record.
-    pub(crate) fn commit_alone(mut self, epoch: Charter, entries: Vec<Entry>) -> Result<(), StoreError> {
+    pub(crate) fn commit_alone(mut self, epoch: MembershipEpoch, entries: Vec<Entry>) -> Result<(), StoreError> {
         let mut changes = new_epoch_changes(&self.log, &self.machine, epoch, entries);
         if let Some(LogChange::Append(last)) = changes.last() {
             // The next start then has the new member list before it accepts a connection.

@@ -53,15 +53,15 @@ impl Trial {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shimai_cluster::state::{Charter, Entry};
+    use shimai_cluster::state::{Entry, MembershipEpoch};
 
     #[test]
     fn entry_that_panics_only_after_a_pending_one_fails_until_that_one_is_lost() {
         let (mut trial, published, by) = (Trial::default(), ClusterState::default(), LeaderId::default());
-        let charter = Charter { number: u64::MAX, random: 1 };
-        let overflow = StoredEntry::from(Entry::Rewrite { charter, dead: None });
+        let membership_epoch = MembershipEpoch { number: u64::MAX, random: 1 };
+        let overflow = StoredEntry::from(Entry::Rewrite { membership_epoch, dead: None });
         let harmless = StoredEntry::from(Entry::Leave { node: "a".into() });
-        trial.run(&published, by, &Entry::Found { name: "c".into(), charter }.into()).unwrap();
+        trial.run(&published, by, &Entry::Found { name: "c".into(), membership_epoch }.into()).unwrap();
         for _ in 0..2 {
             assert_eq!(trial.run(&published, by, &overflow), Err(Panicked("attempt to add with overflow".into())));
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use shimai_cluster::catalog::{CATALOG_LEVEL, MINIMUM_LEVEL};
-use shimai_cluster::state::{Charter, Incarnation, Member};
+use shimai_cluster::state::{Incarnation, Member, MembershipEpoch};
 
 /// The version of the member protocol.
 const VERSION: u32 = 3;
@@ -21,7 +21,7 @@ pub(super) struct Hello {
     pub(super) node: String,
     pub(super) number: u64,
     #[serde(rename = "charter")]
-    pub(super) epoch: Charter,
+    pub(super) epoch: MembershipEpoch,
     /// The incarnations in the sender's store, oldest first.
     pub(super) starts: Vec<Incarnation>,
     /// The version of the catalog's format that the sender applies. Without it, the sender is refused as too old.
@@ -78,9 +78,9 @@ pub(super) enum Rejection {
         /// The refused peer.
         node: String,
         /// This member's epoch.
-        expected: Charter,
+        expected: MembershipEpoch,
         /// The peer's epoch.
-        found: Charter,
+        found: MembershipEpoch,
     },
     /// The peer's store lacks a known incarnation, so it was restored or copied.
     #[error("the store of {node} lacks its incarnation {start}: it was copied or restored")]
@@ -97,7 +97,7 @@ pub(super) enum Rejection {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberDirectory {
     /// This member's membership epoch.
-    pub(crate) epoch: Charter,
+    pub(crate) epoch: MembershipEpoch,
     /// The members by name.
     pub(crate) members: BTreeMap<String, Member>,
     /// The catalog level that a peer needs. A program with a lower one would drop the catalog from its state and its snapshots.
@@ -129,7 +129,7 @@ impl Rejection {
 }
 
 impl Hello {
-    pub(super) fn new(node: &str, number: u64, epoch: Charter, starts: Vec<Incarnation>) -> Self {
+    pub(super) fn new(node: &str, number: u64, epoch: MembershipEpoch, starts: Vec<Incarnation>) -> Self {
         let (node, catalog_level) = (node.to_owned(), Some(CATALOG_LEVEL));
         Self { version: VERSION, node, number, epoch, starts, catalog_level, is_exiting: false }
     }
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn handshake_is_refused_on_any_mismatch_with_the_member_list() {
-        let epoch = Charter { number: 2, random: 9 };
+        let epoch = MembershipEpoch { number: 2, random: 9 };
         let member = Member {
             number: 3,
             kind: MemberKind::Node,

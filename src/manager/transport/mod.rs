@@ -42,7 +42,7 @@ pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
 pub use path_race::MeasuredPath;
-use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
+use shimai_cluster::state::{ClusterState, Incarnation, Member, MembershipEpoch};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::tcp::SocketError;
@@ -195,7 +195,7 @@ pub struct RejectedCaller {
 pub(super) struct LocalIdentity {
     pub(super) node: String,
     pub(super) number: u64,
-    pub(super) epoch: Charter,
+    pub(super) epoch: MembershipEpoch,
     pub(super) starts: Vec<Incarnation>,
 }
 

@@ -11,7 +11,7 @@
 
 use std::fmt;
 
-use shimai_model::member::{Charter, Incarnation, Introduction};
+use shimai_model::member::{Incarnation, Introduction, MembershipEpoch};
 use shimai_model::mutants::Mutant;
 
 use super::state::LeaseState;
@@ -75,9 +75,9 @@ enum Rejection {
     /// The peer belongs to another cluster, or one of the two nodes missed a rewrite of the voter set.
     MembershipEpoch {
         /// This node's voter-set epoch.
-        own: Charter,
+        own: MembershipEpoch,
         /// The peer's voter-set epoch.
-        found: Charter,
+        found: MembershipEpoch,
     },
     /// A later incarnation of the peer's daemon is known, so this is a clone or a stale process.
     OldIncarnation {
@@ -131,8 +131,11 @@ fn check_peer(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
             return Verdict::Refuse(Rejection::WrongName { expected: expected.clone(), found: found.clone() });
         }
     }
-    if own.charter != found.charter && !Mutant::IgnoreMembershipEpoch.active() {
-        return Verdict::Refuse(Rejection::MembershipEpoch { own: own.charter, found: found.charter });
+    if own.membership_epoch != found.membership_epoch && !Mutant::IgnoreMembershipEpoch.active() {
+        return Verdict::Refuse(Rejection::MembershipEpoch {
+            own: own.membership_epoch,
+            found: found.membership_epoch,
+        });
     }
     if let Some(latest) = expected.latest.filter(|latest| latest.counter > found.incarnation.counter) {
         return Verdict::Refuse(Rejection::OldIncarnation { latest, found: found.incarnation });
@@ -215,7 +218,7 @@ mod tests {
 
     fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
         Introduction {
-            charter: Charter { number: 1, random: 5 },
+            membership_epoch: MembershipEpoch { number: 1, random: 5 },
             resource: "data".into(),
             node: node.into(),
             incarnation: LATEST,
@@ -258,9 +261,9 @@ mod tests {
         };
         check(&introduction("c", None, 7), wrong_name("a", "c"));
         check(&Introduction { resource: "logs".into(), ..introduction("a", None, 7) }, wrong_name("data", "logs"));
-        let (own, found) = (Charter { number: 1, random: 5 }, Charter { number: 1, random: 6 });
+        let (own, found) = (MembershipEpoch { number: 1, random: 5 }, MembershipEpoch { number: 1, random: 6 });
         check(
-            &Introduction { charter: found, ..introduction("a", None, 7) },
+            &Introduction { membership_epoch: found, ..introduction("a", None, 7) },
             Verdict::Refuse(Rejection::MembershipEpoch { own, found }),
         );
         let found = Incarnation { counter: 3, random: 9 };

@@ -20,7 +20,7 @@ pub(crate) struct LeaseState {
     /// For each peer, true if the cluster manager was notified that its replica lacks writes, and has not yet removed
     /// it from the in-sync set.
     pub(super) peer_loss_reported: IndexVec<PeerIndex, bool>,
-    /// The cluster manager's data about each peer. Empty until `Event::Acquainted`.
+    /// The cluster manager's data about each peer. Empty until `Event::Expectations`.
     pub(super) expected: Vec<Expectation>,
     /// Whether the local replica is in the in-sync set. `None` until the cluster manager has reported it.
     pub(super) is_in_sync_set: Option<bool>,

@@ -105,7 +105,7 @@ impl ResumeState {
         self.has_changed |= std::mem::replace(&mut record.has_caught_up, has_caught_up) != has_caught_up;
     }
 
-    /// Continues from the local disks if their `Count` was committed too late for the previous daemon's record.
+    /// Continues from the local disks if their `AddInSync` was committed too late for the previous daemon's record.
     fn on_own_copy_counted(&mut self) {
         if let Some(record) = self.record.as_mut().filter(|record| record.has_caught_up) {
             (record.sources, record.has_caught_up, self.has_changed) = (Vec::new(), false, true);
@@ -355,7 +355,7 @@ impl LeaseState {
 impl Commands {
     /// Ends the wait if a command wants this node to be Secondary.
     pub(crate) fn end_wait_for_command(&mut self, out: &mut Output, role: Role, volumes: &Volumes, command: &Command) {
-        if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
+        if matches!(command, Command::Secondary | Command::StepDown | Command::RevokeTenure | Command::Down) {
             self.end_wait(out, role, volumes, Err(ResumeRefusal::Demoted));
         }
         // The replacement itself demotes with `StepDown`.

@@ -203,7 +203,7 @@ impl Resource {
         }
     }
 
-    /// Performs the promotion step `Close`, which arrives as `Command::Part`: ends the connection to the previous grant
+    /// Performs the promotion step `Close`, which arrives as `Command::ClosePreviousHolder`: ends the connection to the previous grant
     /// holder. Replies when all writes received on it are on disk.
     pub(crate) fn close_previous_holder(&mut self, id: CommandId, keeps_secondary: bool) {
         let reason = match self.role {
@@ -281,7 +281,7 @@ impl Commands {
         Some(disk.superblock.generations.current.interim(random.next_u64(), role == Role::Primary))
     }
 
-    /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
+    /// Replies to `ClosePreviousHolder` commands once all peer writes are on disk. Called after each event.
     pub(crate) fn settle_close(&mut self, out: &mut Output, receiver: &ReceiverState, peers: &Peers) {
         if !self.awaiting_drain.is_empty() && peers.indices().all(|peer| receiver.is_drained(&peers[peer], peer)) {
             for id in std::mem::take(&mut self.awaiting_drain) {

@@ -42,7 +42,7 @@ use shimai_metadata::layout::{Format, Layout, Placement, Striping};
 use shimai_metadata::superblock::Superblock;
 use shimai_model::generation_id::{GenerationId, GenerationSet};
 use shimai_model::ids::{CommandId, HandlerId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
-use shimai_model::member::{Charter, Incarnation, Introduction};
+use shimai_model::member::{Incarnation, Introduction, MembershipEpoch};
 use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
@@ -77,8 +77,9 @@ const PEER_GENERATION: GenerationId = GenerationId(0x2000);
 const START_TIME: u64 = 1_700_000_000;
 
 fn cluster_handshake(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
-    let (charter, incarnation) = (Charter { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
-    Introduction { charter, resource: "data".into(), node: node.into(), incarnation, epoch, floor }
+    let (membership_epoch, incarnation) =
+        (MembershipEpoch { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
+    Introduction { membership_epoch, resource: "data".into(), node: node.into(), incarnation, epoch, floor }
 }
 
 /// The `Expectation` of a manager that has applied the log up to this node's grant.
@@ -582,7 +583,7 @@ impl Fixture {
     fn exchange_options(&mut self, theirs: &PeerHandshake) {
         self.sent.clear();
         if self.settings.is_managed {
-            self.event(Event::Acquainted(vec![expectation(Some(1), 1)]));
+            self.event(Event::Expectations(vec![expectation(Some(1), 1)]));
         }
         self.run_command(Command::Connect { discard_my_data: false, without_undo: false });
         let features = self.features();

@@ -109,7 +109,7 @@ fn remote_read_without_the_peer_succeeds_only_if_that_leaves_the_in_sync_set() {
             fixture.event(Event::Advance(vec![NEXT]));
             grant(&mut fixture, true, false);
         } else {
-            fixture.run_command(Command::Abdicate);
+            fixture.run_command(Command::RevokeTenure);
         }
         assert_eq!(replied(&fixture, read), Some(is_dropped));
     }
@@ -121,7 +121,7 @@ fn a_read_that_ends_after_the_tenure_fails() {
     let mut fixture = primary();
     fixture.hold_filter = |operation| matches!(operation, DiskOperation::Read { .. });
     let read = fixture.read(3, 1);
-    fixture.command(Command::Abdicate);
+    fixture.command(Command::RevokeTenure);
     assert_eq!((fixture.state().role, replied(&fixture, read)), (Role::Secondary, None));
     fixture.release_disk_operations();
     assert_eq!(replied(&fixture, read), Some(false));
@@ -138,7 +138,7 @@ fn a_read_that_may_have_seen_a_write_is_answered_after_it() {
     fixture.acknowledge();
     assert_eq!([write, same].map(|id| replied(&fixture, id)), [Some(true); 2]);
     let again = fixture.read(3, 1);
-    fixture.run_command(Command::Abdicate);
+    fixture.run_command(Command::RevokeTenure);
     assert_eq!([later, again].map(|id| replied(&fixture, id)), [Some(false); 2]);
 }
 
@@ -179,7 +179,7 @@ fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
     fixture.command(Command::Primary { force: false });
     lose(&mut fixture);
     assert_eq!((fixture.state().role, &fixture.lost[..]), (Role::Primary, &[LostCopy::Peer(0)][..]));
-    fixture.run_command(Command::Abdicate);
+    fixture.run_command(Command::RevokeTenure);
     assert_eq!((fixture.state().role, current(&fixture)), (Role::Secondary, COMMON.masked()));
 }
 
@@ -346,9 +346,9 @@ fn disconnected_secondary_takes_its_disk_state_from_the_in_sync_set() {
         let mut fixture = Fixture::with_settings(managed());
         fixture.complete_handshake(&EQUAL);
         lose(&mut fixture);
-        fixture.event(Event::Standing(counts));
+        fixture.event(Event::InSync(counts));
         assert_eq!(fixture.state().disk, expected);
-        fixture.event(Event::Standing(true));
+        fixture.event(Event::InSync(true));
         assert_eq!(fixture.state().disk, DiskState::UpToDate, "the record has the last word");
     }
 }
@@ -357,7 +357,7 @@ fn disconnected_secondary_takes_its_disk_state_from_the_in_sync_set() {
 fn disk_stays_consistent_until_the_manager_reports_it_in_sync() {
     let mut fixture = Fixture::with_settings(Settings { is_managed: true, ..settings() });
     assert_eq!(fixture.state().disk, DiskState::Consistent);
-    fixture.event(Event::Standing(true));
+    fixture.event(Event::InSync(true));
     assert_eq!(fixture.state().disk, DiskState::UpToDate);
 }
 
@@ -367,7 +367,7 @@ fn end_of_tenure_fails_all_requests_and_starts_no_generation() {
     let written = fixture.write(3, 1);
     lose(&mut fixture);
     let waiting = fixture.write(5, 1);
-    fixture.run_command(Command::Abdicate);
+    fixture.run_command(Command::RevokeTenure);
     assert_eq!([written, waiting].map(|id| replied(&fixture, id)), [Some(false); 2]);
     assert_eq!((fixture.state().role, current(&fixture)), (Role::Secondary, COMMON.masked()));
     assert_eq!(fixture.bits(), [3], "whoever goes on compares it");
@@ -381,7 +381,7 @@ fn a_disk_that_fails_after_the_tenure_makes_nothing_wait_for_data() {
     fixture.resource.settings.suspend_without_data = true;
     fixture.hold_filter = is_data_write;
     let write = fixture.write(3, 1);
-    fixture.command(Command::Abdicate);
+    fixture.command(Command::RevokeTenure);
     fixture.fail_held();
     assert_eq!((replied(&fixture, write), fixture.state().role), (Some(false), Role::Secondary));
 }
@@ -391,7 +391,7 @@ fn a_disk_that_fails_after_the_tenure_makes_nothing_wait_for_data() {
 fn a_tenure_that_ends_with_the_peer_connected_begins_no_generation_either() {
     let mut fixture = primary();
     let write = fixture.write(3, 1);
-    fixture.run_command(Command::Abdicate);
+    fixture.run_command(Command::RevokeTenure);
     assert_eq!(replied(&fixture, write), Some(false));
     assert_eq!((fixture.state().role, current(&fixture)), (Role::Secondary, COMMON.masked()));
 }
@@ -437,10 +437,10 @@ fn a_planned_move_does_not_wait_for_data_that_cannot_be_reached() {
 fn a_planned_move_keeps_the_connection() {
     let mut fixture = primary();
     fixture.run_command(Command::StepDown);
-    fixture.run_command(Command::Abdicate);
-    fixture.run_command(Command::Part { keeps_secondary: true });
+    fixture.run_command(Command::RevokeTenure);
+    fixture.run_command(Command::ClosePreviousHolder { keeps_secondary: true });
     assert_eq!(fixture.state().conn, ConnectionState::Connected);
-    fixture.run_command(Command::Part { keeps_secondary: false });
+    fixture.run_command(Command::ClosePreviousHolder { keeps_secondary: false });
     assert!(fixture.state().conn < ConnectionState::Connected);
 }
 
@@ -451,7 +451,7 @@ fn handshake_waits_for_the_managers_peer_data() {
     let has_begun =
         |fixture: &Fixture| fixture.sent.iter().any(|packet| matches!(packet, Packet::ConnectionFeatures(_)));
     assert!(!has_begun(&fixture));
-    fixture.event(Event::Acquainted(vec![expectation(None, 0)]));
+    fixture.event(Event::Expectations(vec![expectation(None, 0)]));
     assert!(has_begun(&fixture));
 }
 
@@ -471,9 +471,9 @@ fn peer_with_a_later_grant_ends_the_connection_and_notifies_the_manager() {
 fn changed_grant_is_sent_on_the_existing_connection() {
     let mut fixture = primary();
     fixture.sent.clear();
-    fixture.event(Event::Acquainted(vec![expectation(Some(1), 1)]));
+    fixture.event(Event::Expectations(vec![expectation(Some(1), 1)]));
     assert!(fixture.sent.is_empty(), "nothing is new: {:?}", fixture.sent);
-    fixture.event(Event::Acquainted(vec![expectation(None, 1)]));
+    fixture.event(Event::Expectations(vec![expectation(None, 1)]));
     assert_eq!(fixture.sent, [Packet::Introduction(cluster_handshake("alice", None, 1))]);
 }
 
@@ -491,7 +491,7 @@ fn in_sync_replica_is_not_overwritten_by_a_secondary() {
     for precedence in [Precedence::Generations, Precedence::Own, Precedence::NextHolder] {
         let mut fixture = Fixture::with_settings(managed());
         fixture.begin_handshake(&NEWER);
-        fixture.event(Event::Acquainted(vec![Expectation { precedence, ..expectation(Some(1), 1) }]));
+        fixture.event(Event::Expectations(vec![Expectation { precedence, ..expectation(Some(1), 1) }]));
         fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
         assert_eq!(fixture.state().conn == ConnectionState::WfBitMapT, precedence == Precedence::Generations);
     }
@@ -501,11 +501,12 @@ fn in_sync_replica_is_not_overwritten_by_a_secondary() {
 fn secondaries_that_wait_for_a_grant_reconnect_when_the_record_changes() {
     let mut fixture = Fixture::with_settings(managed());
     fixture.begin_handshake(&NEWER);
-    fixture.event(Event::Acquainted(vec![Expectation { precedence: Precedence::NextHolder, ..expectation(None, 1) }]));
+    fixture
+        .event(Event::Expectations(vec![Expectation { precedence: Precedence::NextHolder, ..expectation(None, 1) }]));
     fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     fixture.advance_time(Duration::from_secs(20));
     assert_eq!(fixture.state().conn, ConnectionState::WfConnection);
-    fixture.event(Event::Acquainted(vec![Expectation { precedence: Precedence::Theirs, ..expectation(None, 2) }]));
+    fixture.event(Event::Expectations(vec![Expectation { precedence: Precedence::Theirs, ..expectation(None, 2) }]));
     fixture.advance_time(Duration::from_millis(100));
     assert_eq!(fixture.state().conn, ConnectionState::WfReportParams);
 }
@@ -518,7 +519,7 @@ fn secondary_is_no_source_for_an_in_sync_peer() {
         let mut fixture = Fixture::with_settings(managed());
         fixture.resource.begin_generation(VolumeIndex(0), PeerIndex(0));
         fixture.begin_handshake(&EQUAL);
-        fixture.event(Event::Acquainted(vec![Expectation { precedence, ..expectation(None, 1) }]));
+        fixture.event(Event::Expectations(vec![Expectation { precedence, ..expectation(None, 1) }]));
         fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
         assert_eq!(fixture.state().conn == ConnectionState::WfBitMapS, matches!(precedence, Generations | Own));
     }
@@ -530,7 +531,7 @@ fn secondary_is_no_source_for_an_in_sync_disk_that_skips_negotiating() {
     fixture.open_streams(&EQUAL);
     fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
     fixture.resource.begin_generation(VolumeIndex(0), PeerIndex(0));
-    fixture.event(Event::Acquainted(vec![Expectation { precedence: Precedence::Theirs, ..expectation(None, 1) }]));
+    fixture.event(Event::Expectations(vec![Expectation { precedence: Precedence::Theirs, ..expectation(None, 1) }]));
     assert_eq!(fixture.state().conn, ConnectionState::Connected);
     fixture.peer_sends_uuids(&EQUAL);
     fixture.peer_sends_state(ConnectionState::Connected, DiskState::Outdated, DiskState::Diskless);
@@ -599,7 +600,7 @@ fn a_write_that_reaches_the_disk_after_the_tenure_is_compared_later() {
     let mut fixture = primary();
     fixture.hold_filter = |operation| !is_data_write(operation);
     let write = fixture.write(3, 1);
-    fixture.command(Command::Abdicate);
+    fixture.command(Command::RevokeTenure);
     fixture.release_disk_operations();
     assert_eq!((replied(&fixture, write), fixture.bits()), (Some(false), vec![3]));
     assert!(fixture.resource.own_tuple(VolumeIndex(0), PeerIndex(0)).is_some_and(|own| own.crashed_primary));
@@ -673,7 +674,7 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
 fn secondarys_interim_generation_yields_unless_only_it_is_in_sync() {
     for (precedence, yields) in [(Precedence::Generations, true), (Precedence::Own, false)] {
         let mut fixture = Fixture::with_settings(managed());
-        fixture.event(Event::Acquainted(vec![Expectation { precedence, ..expectation(None, 0) }]));
+        fixture.event(Event::Expectations(vec![Expectation { precedence, ..expectation(None, 0) }]));
         fixture.resource.begin_generation(VolumeIndex(0), PeerIndex(0));
         assert_eq!(
             fixture.resource.own_tuple(VolumeIndex(0), PeerIndex(0)).map(|own| own.discard_my_data),
@@ -695,7 +696,7 @@ fn disk_outside_the_in_sync_set_attaches_outdated_without_comparison() {
     let mut fixture = Fixture::with_settings(managed());
     fixture.complete_handshake(&EQUAL);
     fixture.lose_disk();
-    fixture.event(Event::Standing(false));
+    fixture.event(Event::InSync(false));
     fixture.peer_sends_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Diskless);
     fixture.command(Command::Attach { volume: 0, facts: fixture.device() });
     fixture.peer_sends_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Negotiating);
@@ -791,6 +792,6 @@ fn in_sync_disk_becomes_uptodate_beside_a_diskless_secondary() {
     fixture.open_streams(&EQUAL);
     fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
     assert_eq!((fixture.state().conn, fixture.state().disk), (ConnectionState::Connected, DiskState::Outdated));
-    fixture.event(Event::Standing(true));
+    fixture.event(Event::InSync(true));
     assert_eq!(fixture.state().disk, DiskState::UpToDate);
 }

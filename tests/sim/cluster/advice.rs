@@ -35,8 +35,12 @@ impl ClusterSimulation {
         let configuration = effective::configuration(&state);
         let has_quorum = !committed.is_multiple_of(8);
         let status = effective::status(&state, has_quorum);
-        let fates = schedule(&configuration, &status, date(self.now)).fates;
-        if has_quorum && fates.iter().any(|fate| fate.after.role == Role::Promoted && !fate.after.nodes.is_empty()) {
+        let placements = schedule(&configuration, &status, date(self.now)).placements;
+        if has_quorum
+            && placements
+                .iter()
+                .any(|placement| placement.after.role == Role::Promoted && !placement.after.nodes.is_empty())
+        {
             return;
         }
         self.pair.count("checks: the manager's advice");

@@ -70,7 +70,7 @@ impl ClusterSimulation {
                 Entry::Arm { .. } if self.log.voters().len() != 2 => {
                     self.fail("C11", "a node without a vote may continue alone")
                 }
-                Entry::Grant { entry: grants::GrantEntry::Grant { judged: checked, .. }, .. }
+                Entry::Grant { entry: grants::GrantEntry::Grant { expiry_checked_by: checked, .. }, .. }
                     if before.holder.is_some() && *checked != Some(slot.by) =>
                 {
                     self.fail("C1", "a takeover relies on the clock of a leader that has not seen later renewals");

@@ -64,7 +64,7 @@ impl Process {
     /// The voters that this leader should have.
     pub(super) fn wanted_voters(&self) -> BTreeSet<HostId> {
         let current = self.raft.voters().into_iter().map(|host| (NAMES[host].to_owned(), 1)).collect();
-        let heard = self.contacts.iter().filter(|(_, contact)| self.clock.since(contact.heard) < REPLACE_AFTER);
+        let heard = self.contacts.iter().filter(|(_, contact)| self.clock.since(contact.received_at) < REPLACE_AFTER);
         let available = heard.map(|(host, _)| *host).chain([self.host]).map(|host| NAMES[host].to_owned()).collect();
         let votes = voting::choose(&self.state, &current, &available);
         votes.iter().filter(|(_, votes)| **votes > 0).map(|(name, _)| host_of(name)).collect()

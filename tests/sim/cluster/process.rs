@@ -248,9 +248,9 @@ impl Environment for ClusterSimulation {
         for action in actions {
             process.observe(self, &action);
             match action {
-                Action::Demand { node, demand } if self.profile.has_attachments => {
+                Action::Request { node, request } if self.profile.has_attachments => {
                     let delay = self.random_delay(3, 2 * SECOND);
-                    process.send(self, host_of(&node), ControlMessage::Event(Box::new(Event::Demand(demand))), delay);
+                    process.send(self, host_of(&node), ControlMessage::Event(Box::new(Event::Request(request))), delay);
                 }
                 Action::Touch => self.hosts[host].has_run_agent = true,
                 Action::Run { number, call, .. } => process.run_address(self, number, &call),

@@ -90,7 +90,7 @@ impl ClusterSimulation {
                     self.check_tenure(host, permit);
                 }
             }
-            Order::Acquaint(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),
+            Order::SetHandshake(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),
             _ => self.note(|| format!("{}: order {order:X?}", NAMES[host])),
         }
         if matches!(order, Order::Advance(_)) {
@@ -196,7 +196,7 @@ impl ClusterSimulation {
     }
 
     fn report_event(&mut self, host: HostId, replica_event: ReplicaEvent<ReplicaStatus>) {
-        self.send_to_controller(host, Input::Event(Event::Word(replica_event)));
+        self.send_to_controller(host, Input::Event(Event::Replica(replica_event)));
     }
 
     fn on_command_reply(&mut self, host: HostId, id: CommandId, result: Result<(), String>) {

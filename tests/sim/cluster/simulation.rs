@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::grants::TwoNodeEvent;
-use shimai_cluster::state::{Charter, Incarnation};
+use shimai_cluster::state::{Incarnation, MembershipEpoch};
 use shimai_model::time::Instant;
 
 use super::clients::{self, Client};
@@ -111,7 +111,7 @@ pub(crate) enum Repair {
     /// A member with an obsolete or untrusted store wipes it and rejoins as a follower.
     Wipe {
         host: HostId,
-        epoch: Charter,
+        epoch: MembershipEpoch,
         is_untrusted: bool,
     },
 }

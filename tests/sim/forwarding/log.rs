@@ -77,16 +77,16 @@ impl Log {
         let Some(holder) = record.holder.as_ref().filter(|_| !record.counted.contains_key(NODES[node])) else { return };
         let claim = HolderClaim { epoch: record.epoch, incarnation: holder.incarnation, version: record.version };
         let replica = Grantee { node: NODES[node].into(), incarnation: self.incarnation(node) };
-        self.commit(&Entry::Grant { resource: VOLUME.into(), entry: GrantEntry::Count { claim, replica } });
+        self.commit(&Entry::Grant { resource: VOLUME.into(), entry: GrantEntry::AddInSync { claim, replica } });
     }
 
     pub(super) fn grant(&mut self, node: usize) -> bool {
         let after = self.latest().grants.record(VOLUME).map_or(0, |record| record.epoch);
         let grantee = Grantee { node: NODES[node].into(), incarnation: self.incarnation(node) };
-        let (generations, judged) = ([(0, 0x1000 + 2 * after)].into(), Some(LeaderId::default()));
+        let (generations, expiry_checked_by) = ([(0, 0x1000 + 2 * after)].into(), Some(LeaderId::default()));
         self.commit(&Entry::Grant {
             resource: VOLUME.into(),
-            entry: GrantEntry::Grant { grantee, after, generations, judged },
+            entry: GrantEntry::Grant { grantee, after, generations, expiry_checked_by },
         })
     }
 }

@@ -47,8 +47,8 @@ impl<S: Environment> Member<S> {
     pub(super) fn fence(&mut self, sim: &mut S, node: String, wait: Duration, ticket: OperationId) {
         self.fencing.fenced.insert(node.clone(), ticket);
         let (incarnation, chance) = (self.state.start_of(&node), sim.rng().next());
-        let (wish, by, attributes) = (FenceAction::Reboot, sim.names()[self.host].into(), BTreeMap::new());
-        let request = FenceRequest { node, incarnation, wish, by, attributes, wait, is_persistent: false, chance };
+        let (action, by, attributes) = (FenceAction::Reboot, sim.names()[self.host].into(), BTreeMap::new());
+        let request = FenceRequest { node, incarnation, action, by, attributes, wait, is_persistent: false, chance };
         self.notify_fencing(sim, Event::Requested(request));
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::stored::StoredEntry;
-use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai_cluster::state::{ClusterState, Entry, LeaderId, Member, MemberKind, MembershipEpoch};
 
 use super::HostId;
 use super::raft::{self, LogEntry, Payload, Raft, Store};
@@ -24,7 +24,7 @@ impl CommittedLog {
     pub(crate) fn new(names: &[&str], voters: usize, arbiter: Option<HostId>) -> Self {
         let mut log = Self::default();
         log.apply(Rc::new(LogEntry { by: LeaderId::default(), payload: Payload::Voters((0..voters).collect()) }));
-        log.append(Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } });
+        log.append(Entry::Found { name: "demo".into(), membership_epoch: MembershipEpoch { number: 1, random: 1 } });
         for (host, node) in names.iter().enumerate() {
             let kind = if arbiter == Some(host) { MemberKind::Arbiter } else { MemberKind::Node };
             let (addresses, fingerprint) = (Vec::new(), String::new());
@@ -71,7 +71,12 @@ impl CommittedLog {
 
     /// The store of a member that has the whole log.
     pub(crate) fn store(&self) -> Store {
-        Store { log: self.entries.clone(), committed: self.len(), epoch: self.state().charter, ..Store::default() }
+        Store {
+            log: self.entries.clone(),
+            committed: self.len(),
+            epoch: self.state().membership_epoch,
+            ..Store::default()
+        }
     }
 
     pub(crate) fn len(&self) -> usize {

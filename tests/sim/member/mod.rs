@@ -23,7 +23,7 @@ use shimai_cluster::execution::in_flight::LatestTransition;
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::fencing::report::Confirmation;
 use shimai_cluster::grants::{FailoverMethod, TwoNodeAction, TwoNodeEvent};
-use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
+use shimai_cluster::state::{ClusterState, Entry, Incarnation, LeaderId, MembershipEpoch};
 use shimai_cluster::status::Timestamp;
 use shimai_model::time::Instant;
 
@@ -79,7 +79,7 @@ pub(crate) struct Envelope {
     pub(crate) from: HostId,
     pub(crate) start: Incarnation,
     /// The sender's voter-set epoch.
-    pub(crate) epoch: Charter,
+    pub(crate) epoch: MembershipEpoch,
     pub(crate) message: ControlMessage,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Member<S: Environment> {
     /// The time until which the member does not apply the log.
     pub(crate) stalled_until: u64,
     pub(crate) controller: Controller,
-    /// True if the controller has received an event since its last `Look`.
+    /// True if the controller has received an event since its last `Poll`.
     pub(crate) needs_look: bool,
     pub(crate) has_quorum: bool,
     pub(crate) contacts: BTreeMap<HostId, Contact>,
@@ -182,7 +182,7 @@ impl<S: Environment> Member<S> {
 
     /// Handles a message of this member's voter-set epoch.
     pub(crate) fn on_message(&mut self, sim: &mut S, Envelope { from, start, message, .. }: Envelope) {
-        self.contacts.insert(from, Contact { heard: self.clock, start: Some(start) });
+        self.contacts.insert(from, Contact { received_at: self.clock, start: Some(start) });
         match message {
             ControlMessage::Heartbeat(incarnation) => self.notify_two_node(sim, TwoNodeEvent::Heard { incarnation }),
             ControlMessage::Raft(_) if self.is_raft_stopped => {}
@@ -283,7 +283,7 @@ impl<S: Environment> Member<S> {
             let since = self.sole_voter_since.take_if(|_| leads.is_some()).unwrap_or(self.clock);
             self.check_unapplied_timeouts();
             let term = leads.map(|id| LeaderTerm { number: self.leader_terms, id, since });
-            self.notify_controller(sim, Event::Reign(term));
+            self.notify_controller(sim, Event::Leadership(term));
         }
         let before = self.applied;
         while self.applied < self.raft.committed && sim.now() >= self.stalled_until {
@@ -332,13 +332,13 @@ impl<S: Environment> Member<S> {
         if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.needs_look {
             return false;
         }
-        self.contacts.insert(self.host, Contact { heard: self.clock, start: Some(self.incarnation) });
+        self.contacts.insert(self.host, Contact { received_at: self.clock, start: Some(self.incarnation) });
         let contacts = self.contacts.iter().take_while(|_| self.leader_term.is_some());
         let contacts = contacts.map(|(host, contact)| (sim.names()[*host].to_owned(), *contact)).collect();
-        let (charter, freezes) = (self.raft.store.epoch, sim.failover() == Some(FailoverMethod::Fencing));
-        let view = MembershipView { charter, has_quorum, freezes, is_vetoed: false, contacts };
+        let (membership_epoch, freezes) = (self.raft.store.epoch, sim.failover() == Some(FailoverMethod::Fencing));
+        let view = MembershipView { membership_epoch, has_quorum, freezes, is_vetoed: false, contacts };
         self.check_unapplied_timeouts();
-        self.notify_controller(sim, Event::Look(view));
+        self.notify_controller(sim, Event::Poll(view));
         self.controller.check();
         self.needs_look = false;
         true
@@ -362,7 +362,7 @@ impl<S: Environment> Member<S> {
     pub(crate) fn perform(&mut self, sim: &mut S, action: Action) {
         let event = |event| ControlMessage::Event(Box::new(event));
         match action {
-            Action::Insist(entry) => self.propose_until_applied(sim, *entry),
+            Action::ProposeUntilCommitted(entry) => self.propose_until_applied(sim, *entry),
             Action::Propose(entry) => self.propose(sim, entry),
             Action::Grant { resource, entry } => {
                 // The write may be delayed, and leadership may change meanwhile.
@@ -376,7 +376,7 @@ impl<S: Environment> Member<S> {
                     self.send_to_node(sim, &node, ControlMessage::Reply(start, Box::new(Event::Renewed(answer))));
                 }
             }
-            Action::Demand { node, demand } => self.send_to_node(sim, &node, event(Event::Demand(demand))),
+            Action::Request { node, request } => self.send_to_node(sim, &node, event(Event::Request(request))),
             Action::Decline(declined) => self.send_to_leader(sim, event(Event::Declined(declined)), 0),
             Action::Inquire(node, asked) => self.send_to_node(sim, &node, ControlMessage::QueryInFlight(asked)),
             Action::Fence { node, ticket, delay, .. } => self.fence(sim, node, delay, ticket),

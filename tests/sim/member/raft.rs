@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use shimai_cluster::state::{Charter, Entry, Incarnation, LeaderId};
+use shimai_cluster::state::{Entry, Incarnation, LeaderId, MembershipEpoch};
 use shimai_manager::consensus::RaftTiming;
 use shimai_model::mutants::Mutant;
 
@@ -51,12 +51,12 @@ pub(crate) struct Store {
     /// Every incarnation of this member's daemon. A store restored from a copy lacks some.
     pub(crate) starts: Vec<Incarnation>,
     /// The voter-set epoch of this store.
-    pub(crate) epoch: Charter,
+    pub(crate) epoch: MembershipEpoch,
 }
 
 impl Store {
     /// Makes this member the only voter of a new voter-set epoch, keeping all committed entries.
-    pub(crate) fn rewrite(&mut self, me: HostId, epoch: Charter) {
+    pub(crate) fn rewrite(&mut self, me: HostId, epoch: MembershipEpoch) {
         let by = LeaderId { term: self.term + 1, member: me as u64 };
         self.log.push(Rc::new(LogEntry { by, payload: Payload::Voters(BTreeSet::from([me])) }));
         (self.term, self.vote, self.has_led, self.epoch) = (by.term, Some(me), true, epoch);

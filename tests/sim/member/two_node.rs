@@ -53,14 +53,16 @@ impl<S: Environment> Member<S> {
     }
 
     fn view(&self, sim: &S) -> TwoNodeView<'_> {
-        let charter = self.raft.store.epoch;
+        let membership_epoch = self.raft.store.epoch;
         // A simulated member keeps its number when it rejoins, so the voters of an earlier epoch must not count.
-        let do_both_vote = || self.state.charter == charter && self.voters.len() == 2 && self.raft.voters().len() == 2;
+        let do_both_vote = || {
+            self.state.membership_epoch == membership_epoch && self.voters.len() == 2 && self.raft.voters().len() == 2
+        };
         TwoNodeView {
             state: &self.state,
             voters: &self.voters,
             is_leading: self.leader_term.is_some(),
-            charter,
+            membership_epoch,
             means: sim.failover().filter(|method| *method == FailoverMethod::Fencing || do_both_vote()),
             is_vetoed: false,
         }
@@ -73,12 +75,12 @@ impl<S: Environment> Member<S> {
             TwoNodeAction::StopConsensus => self.is_raft_stopped = true,
             TwoNodeAction::StartConsensus => self.is_raft_stopped = false,
             TwoNodeAction::Fence { .. } | TwoNodeAction::Mark(_) => {}
-            TwoNodeAction::Rewrite { charter, dead, since } => {
+            TwoNodeAction::Rewrite { membership_epoch, dead, since } => {
                 let mut store = std::mem::take(&mut self.raft.store);
-                store.rewrite(self.host, charter);
+                store.rewrite(self.host, membership_epoch);
                 self.raft = Raft::start(self.host, sim.names().len(), store, self.clock.as_nanos(), sim.rng());
                 (self.is_raft_stopped, self.sole_voter_since) = (false, Some(since));
-                self.write(sim, Entry::Rewrite { charter, dead }, None);
+                self.write(sim, Entry::Rewrite { membership_epoch, dead }, None);
                 self.notify_two_node(sim, TwoNodeEvent::Rewritten);
             }
             TwoNodeAction::Refuse => unreachable!("the operator confirms no node as dead"),

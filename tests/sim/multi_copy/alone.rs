@@ -61,7 +61,7 @@ impl Simulation {
             self.note(|| format!("{}: promote --alone", NAMES[host]));
             self.hosts[host].alone.is_active = true;
             self.stop_manager(host);
-            self.command(host, Command::Abdicate, AfterReply::Nothing);
+            self.command(host, Command::RevokeTenure, AfterReply::Nothing);
         }
     }
 

@@ -136,7 +136,7 @@ impl Simulation {
             Entry::Grant { entry: GrantEntry::Drop { node, .. }, .. } if old.counted.contains_key(node) => {
                 self.check_drop(before, node);
             }
-            Entry::Grant { entry: GrantEntry::Count { replica, .. }, .. } => {
+            Entry::Grant { entry: GrantEntry::AddInSync { replica, .. }, .. } => {
                 self.count("copies added to the in-sync set");
                 self.hosts[host_of(&replica.node)].excuses.on_counted(replica.incarnation.counter);
             }

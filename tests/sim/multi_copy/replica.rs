@@ -199,7 +199,7 @@ impl Simulation {
         if replica.facts.as_ref() != Some(&facts) {
             let event = ReplicaEvent::Facts { resource: self.resource.into(), facts: replica.indices.facts(&facts) };
             replica.facts = Some(facts);
-            self.notify_manager(host, ManagerEvent::Word(event));
+            self.notify_manager(host, ManagerEvent::Replica(event));
         }
     }
 
@@ -262,16 +262,19 @@ impl Simulation {
             Action::TellLoss(lost) => {
                 let Some(peer) = self.peer_of_pair(host) else { return };
                 let node = if lost == LostCopy::Own { NAMES[host].to_owned() } else { peer };
-                self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Lost { resource: resource(), node }));
+                self.notify_manager(host, ManagerEvent::Replica(ReplicaEvent::Lost { resource: resource(), node }));
             }
             Action::TellOvertaken { floor } => {
-                self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Overtaken { resource: resource(), floor }));
+                self.notify_manager(
+                    host,
+                    ManagerEvent::Replica(ReplicaEvent::Overtaken { resource: resource(), floor }),
+                );
             }
             Action::Log { level, sentence } => self.on_log_line(host, level, &sentence),
             Action::MissHandler { .. } | Action::NoteGeneration { .. } => {}
             Action::TellReturn { .. } => {
                 let Some(node) = self.peer_of_pair(host) else { return };
-                self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Back { resource: resource(), node }));
+                self.notify_manager(host, ManagerEvent::Replica(ReplicaEvent::Back { resource: resource(), node }));
             }
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.perform_store((host, run), ticket, (volume, snapshot), &operation)

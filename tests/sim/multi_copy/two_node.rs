@@ -2,7 +2,7 @@
 
 use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::grants::{TwoNodeAction, TwoNodeEvent};
-use shimai_cluster::state::Charter;
+use shimai_cluster::state::MembershipEpoch;
 
 use super::daemon::{Daemon, DaemonInput};
 use super::fencing::SWITCH_LATENCY;
@@ -28,12 +28,12 @@ pub(super) enum TwoNodeOperation {
     WriteMark(QuorumMark),
     ReadMark,
     /// The daemon discards its store, and joins this later voter-set epoch.
-    Rejoin(Charter),
+    Rejoin(MembershipEpoch),
 }
 
 impl Daemon {
     /// Handles a message from another voter-set epoch. C11: no two epochs have the same number.
-    pub(super) fn on_other_epoch(&mut self, sim: &mut Simulation, epoch: Charter, message: &ControlMessage) {
+    pub(super) fn on_other_epoch(&mut self, sim: &mut Simulation, epoch: MembershipEpoch, message: &ControlMessage) {
         let own = self.raft.store.epoch;
         if epoch.number == own.number {
             sim.fail("C11", "both nodes have rewritten the voters");

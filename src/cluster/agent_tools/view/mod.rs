@@ -48,7 +48,7 @@ impl<'a> ClusterView<'a> {
             }
         }
         let mut roles = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for result in &plan.fates {
+        for result in &plan.placements {
             let locations = result.before.nodes.iter().map(|node| (node.as_str(), result.before.role));
             roles.entry(result.service.as_str()).or_default().extend(locations);
         }

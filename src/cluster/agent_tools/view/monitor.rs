@@ -68,7 +68,8 @@ impl ClusterView<'_> {
             controller = controller.with("version", VERSION).with("name", leader).with("id", number.to_string());
             controller = controller.with_flag("with_quorum", true).with_flag("mixed_version", false);
         }
-        let count = |reason: Reason| self.plan.fates.iter().filter(|it| it.reason.as_ref() == Some(&reason)).count();
+        let count =
+            |reason: Reason| self.plan.placements.iter().filter(|it| it.reason.as_ref() == Some(&reason)).count();
         XmlBuilder::new("summary").with_children([
             XmlBuilder::new("stack").with("type", "shimai"),
             controller,
@@ -80,7 +81,7 @@ impl ClusterView<'_> {
                 .with("origin", ""),
             XmlBuilder::new("nodes_configured").with("number", self.configuration.nodes.len().to_string()),
             XmlBuilder::new("resources_configured")
-                .with("number", self.plan.fates.len().to_string())
+                .with("number", self.plan.placements.len().to_string())
                 .with("disabled", count(Reason::Disabled).to_string())
                 .with("blocked", count(Reason::Blocked).to_string()),
             XmlBuilder::new("cluster_options")
@@ -172,7 +173,7 @@ impl ClusterView<'_> {
         };
         let nodes: Vec<&str> = self.active_nodes(id).filter(matches).collect();
         let role = nodes.iter().map(|node| self.role(id, node)).max().unwrap_or_default();
-        let is_blocked = self.plan.fates.iter().any(|it| it.service == id && it.reason == Some(Reason::Blocked));
+        let is_blocked = self.plan.placements.iter().any(|it| it.service == id && it.reason == Some(Reason::Blocked));
         let node = |name: &&str| {
             let id = self.node_id(name).unwrap_or_default();
             XmlBuilder::new("node").with("name", *name).with("id", id).with_flag("cached", true)

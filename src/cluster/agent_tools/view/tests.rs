@@ -74,7 +74,7 @@ fn status_xml_has_each_instance_with_its_role_node_and_failure() {
 fn the_cib_gives_the_same_plan_when_it_is_read_again() {
     let (text, plan) = with_view(|view| (view.cib(), view.plan.clone()));
     let cib = Cib::parse(&text).unwrap();
-    assert_eq!(schedule(&cib.configuration, &cib.status, Timestamp(0)).fates, plan.fates);
+    assert_eq!(schedule(&cib.configuration, &cib.status, Timestamp(0)).placements, plan.placements);
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn differences(old: &Places<'_>, new: &Places<'_>, restarted: &BTreeSet<&str>) -
 /// Where the instances of each running primitive are at one end of a plan.
 fn places(plan: &Plan, end: fn(&Placement) -> &Assignment) -> Places<'_> {
     let mut places = Places::new();
-    for placement in plan.fates.iter().filter(|it| !end(it).nodes.is_empty()) {
+    for placement in plan.placements.iter().filter(|it| !end(it).nodes.is_empty()) {
         places.entry(without_instance(&placement.service)).or_default().insert(end(placement));
     }
     places

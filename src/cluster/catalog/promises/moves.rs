@@ -63,7 +63,7 @@ pub(super) fn displaced_primaries(before: &PlannedState<'_>, after: &PlannedStat
 /// Each primitive that is promoted at the end of a plan, with its node.
 fn promotions(plan: &Plan) -> BTreeSet<(&str, &str)> {
     let mut found = BTreeSet::new();
-    for placement in plan.fates.iter().filter(|it| it.after.role == Role::Promoted) {
+    for placement in plan.placements.iter().filter(|it| it.after.role == Role::Promoted) {
         let primitive = placement.service.split(':').next().unwrap_or_default();
         found.extend(placement.after.nodes.iter().map(|node| (primitive, node.as_str())));
     }
@@ -108,7 +108,7 @@ fn misplaced_mounts<'a>(planned: &'a PlannedState<'_>) -> BTreeSet<(&'a VolumeUs
         return found;
     }
     let mut assignments = BTreeMap::<&str, Vec<&Assignment>>::new();
-    for placement in &planned.plan().fates {
+    for placement in &planned.plan().placements {
         assignments.entry(placement.service.split(':').next().unwrap_or_default()).or_default().push(&placement.after);
     }
     let of = |service: &str| assignments.get(service).into_iter().flatten();
@@ -220,7 +220,7 @@ fn moves_role(planned: &PlannedState<'_>, service: &str) -> bool {
 
 fn placements_of<'a>(planned: &PlannedState<'_>, plan: &'a Plan, service: &str) -> Vec<&'a Placement> {
     let primitives = effective::primitives(planned.stored(), service);
-    plan.fates.iter().filter(|it| primitives.iter().any(|id| is_of(it, id))).collect()
+    plan.placements.iter().filter(|it| primitives.iter().any(|id| is_of(it, id))).collect()
 }
 
 fn nodes_of<'a>(assignments: impl Iterator<Item = &'a Assignment>, is_role: bool) -> Vec<&'a String> {
@@ -250,7 +250,7 @@ fn promotions_of_differing_copies(before: &PlannedState<'_>, after: &PlannedStat
             continue;
         };
         let promoted = |planned: &PlannedState<'_>, side: fn(&Placement) -> &Assignment| {
-            let mut assignments = planned.plan().fates.iter().filter(|it| is_of(it, &service)).map(side);
+            let mut assignments = planned.plan().placements.iter().filter(|it| is_of(it, &service)).map(side);
             assignments.find(|it| it.role == Role::Promoted).and_then(|it| it.nodes.first().cloned())
         };
         let from = promoted(after, |it| &it.before).or_else(|| holder(after.state, &resource).map(str::to_owned));

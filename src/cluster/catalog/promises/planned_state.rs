@@ -152,7 +152,7 @@ impl<'a> PlannedState<'a> {
 
     /// Where a primitive runs when the plan is carried out.
     pub(super) fn assignments<'s>(&'s self, primitive: &'s str) -> impl Iterator<Item = &'s Assignment> {
-        let own = self.plan().fates.iter().filter(move |it| it.service.split(':').next() == Some(primitive));
+        let own = self.plan().placements.iter().filter(move |it| it.service.split(':').next() == Some(primitive));
         own.map(|it| &it.after).filter(|it| !it.nodes.is_empty())
     }
 
@@ -167,8 +167,8 @@ impl<'a> PlannedState<'a> {
         let root = tree::root(&self.stored().services, service).map_or(service, |root| &root.id);
         let mut configuration = effective::configuration(self.state);
         configuration.locations.push(Location::new(format!("{volume}-stops-on-{node}"), root, node, Score::NEVER));
-        let fates = schedule(&configuration, self.status(), self.now).fates;
-        let own = fates.iter().filter(|it| it.service.split(':').next() == Some(service));
+        let placements = schedule(&configuration, self.status(), self.now).placements;
+        let own = placements.iter().filter(|it| it.service.split(':').next() == Some(service));
         own.map(|it| &it.after).any(|it| it.role == Role::Promoted && it.nodes.iter().any(|other| other != node))
     }
 

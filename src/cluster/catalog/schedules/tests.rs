@@ -39,7 +39,8 @@ fn cluster(jobs: &[JobKind]) -> ClusterState {
         }
     });
     let (grantee, after) = (Grantee { node: "a".into(), incarnation }, state.grants.record("data").unwrap().epoch);
-    let entry = GrantEntry::Grant { grantee, after, generations: BTreeMap::from([(0, 0x200)]), judged: None };
+    let entry =
+        GrantEntry::Grant { grantee, after, generations: BTreeMap::from([(0, 0x200)]), expiry_checked_by: None };
     state.apply(LeaderId::default(), &Entry::Grant { resource: "data".into(), entry }).unwrap();
     state
 }

@@ -27,7 +27,7 @@ fn served_volume() -> ClusterState {
         state.grants.change(name, &seed, |_| Some(incarnation));
         let (grantee, after) =
             (Grantee { node: "alpha".into(), incarnation }, state.grants.record(name).unwrap().epoch);
-        let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), judged: None };
+        let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), expiry_checked_by: None };
         state.grants.apply(LeaderId::default(), name, &grant, state.level, |_| Some(incarnation)).unwrap();
     }
     state

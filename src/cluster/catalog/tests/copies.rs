@@ -54,7 +54,7 @@ impl Cluster {
 
     pub(super) fn count(&mut self, node: &str) {
         let replica = self.grantee(node);
-        self.as_holder("data", |claim| GrantEntry::Count { claim, replica });
+        self.as_holder("data", |claim| GrantEntry::AddInSync { claim, replica });
         self.finish();
     }
 
@@ -459,7 +459,7 @@ fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
             version: record.version,
             found: [(0, 0)].into(),
             generations: [(0, 0x4000)].into(),
-            judged: Some(LeaderId::default()),
+            expiry_checked_by: Some(LeaderId::default()),
         };
         assert!(cluster.apply(&Entry::Grant { resource: "data".into(), entry }));
     };

@@ -36,7 +36,7 @@ fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
     }
     // The name now belongs to a resource of the `.res` files.
     let (grantee, lost, found, generations) = (cluster.grantee("a"), BTreeSet::new(), [(0, 4)].into(), [(0, 8)].into());
-    let entry = GrantEntry::Force { grantee, lost, version: 0, found, generations, judged: None };
+    let entry = GrantEntry::Force { grantee, lost, version: 0, found, generations, expiry_checked_by: None };
     assert!(cluster.apply(&Entry::Grant { resource: "two".into(), entry }));
     check(&cluster.state, "two");
 }

@@ -207,8 +207,12 @@ impl Cluster {
     fn grant(&mut self, name: &str, node: &str) -> bool {
         let after = self.state.grants.record(name).map_or(0, |record| record.epoch);
         let generations = [(0, 0x1000 + 2 * after)].into();
-        let entry =
-            GrantEntry::Grant { grantee: self.grantee(node), after, generations, judged: Some(LeaderId::default()) };
+        let entry = GrantEntry::Grant {
+            grantee: self.grantee(node),
+            after,
+            generations,
+            expiry_checked_by: Some(LeaderId::default()),
+        };
         self.apply(&Entry::Grant { resource: name.into(), entry })
     }
 
@@ -221,7 +225,7 @@ impl Cluster {
             version: record.version,
             found: [(0, 0x3000)].into(),
             generations: [(0, 0x3002)].into(),
-            judged: Some(LeaderId::default()),
+            expiry_checked_by: Some(LeaderId::default()),
         };
         assert!(self.apply(&Entry::Grant { resource: "data".into(), entry }));
     }

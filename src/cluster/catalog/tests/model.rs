@@ -213,7 +213,7 @@ impl Model {
             self.cluster.grant(name, node);
         } else if !is_in_sync(&self.cluster.state, name, node) {
             let replica = self.cluster.grantee(node);
-            self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
+            self.cluster.as_holder(name, |claim| GrantEntry::AddInSync { claim, replica });
         }
     }
 

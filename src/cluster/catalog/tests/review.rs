@@ -195,7 +195,7 @@ fn service_that_runs_is_not_stopped_by_turning_autostart_off() {
         cluster.run_command(&format!("service update {id} autostart=false")).unwrap();
     }
     let plan = schedule(&effective::configuration(&cluster.state), &effective::status(&cluster.state, true), NOW);
-    let nodes = |id: &str| plan.fates.iter().find(|it| it.service == id).unwrap().after.nodes.clone();
+    let nodes = |id: &str| plan.placements.iter().find(|it| it.service == id).unwrap().after.nodes.clone();
     assert_eq!((nodes("db"), nodes("later")), (vec!["a".to_owned()], vec![]));
 }
 

@@ -19,7 +19,7 @@ fn with_volumes(copies: usize) -> Cluster {
 /// The planned Primary of each volume.
 fn primaries(Cluster { state, .. }: &Cluster) -> String {
     let plan = schedule(&effective::configuration(state), &effective::status(state, true), Timestamp(1));
-    let promoted = |name| plan.fates.iter().find(|it| it.service == name && it.after.role == Role::Promoted);
+    let promoted = |name| plan.placements.iter().find(|it| it.service == name && it.after.role == Role::Promoted);
     NAMES.map(|name| promoted(name).unwrap().after.nodes.concat()).concat()
 }
 

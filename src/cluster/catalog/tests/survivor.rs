@@ -1,14 +1,14 @@
 //! Tests of `cluster rebuild` and of the descriptions of disks.
 
 use super::*;
-use crate::state::Charter;
+use crate::state::MembershipEpoch;
 
 /// Rebuilds the cluster on a node whose disks are intact, and returns what it has of `data`.
 fn rebuild(cluster: &mut Cluster, node: &str) -> SurvivingCopy {
     let disk = SurvivingDisk { generation: 0x500, size: 8 * MIB, is_consistent: true, is_up_to_date: true };
     let disks = cluster.volume("data").copies.get(node).map(|copy| (copy.disk.path.clone(), disk));
     let (survivor, state) = (Survivor { node: node.into(), disks: disks.into_iter().collect() }, cluster.state.clone());
-    let epoch = Charter { number: state.charter.number + 1, random: 7 };
+    let epoch = MembershipEpoch { number: state.membership_epoch.number + 1, random: 7 };
     let entries = survivor.entries(&state, state.members[node].clone(), epoch, Timestamp(2));
     assert!(entries.unwrap().iter().all(|entry| cluster.apply(entry)));
     assert!(cluster.state.members.keys().eq([node]));

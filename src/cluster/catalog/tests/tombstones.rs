@@ -34,7 +34,7 @@ fn replaced_disk_stays_until_its_successor_is_filled_and_after_a_force() {
         let (mut cluster, old) = with_replaced_disk(copies);
         assert!(is_removal_deferred(&cluster.state, &old));
         let (mut forced, replica) = (cluster.clone(), cluster.grantee("b"));
-        cluster.as_holder("data", |claim| GrantEntry::Count { claim, replica });
+        cluster.as_holder("data", |claim| GrantEntry::AddInSync { claim, replica });
         assert!(!is_removal_deferred(&cluster.state, &old) && !was_forced(&cluster, &old));
         forced.force_grant("b");
         assert!(was_forced(&forced, &old));

@@ -220,7 +220,7 @@ fn owners(
         names.contains(placement.service.as_str()) && (!is_promoted || placement.before.role == Role::Promoted)
     };
     let mut nodes: Vec<String> =
-        plan.fates.iter().filter(matches).flat_map(|placement| placement.before.nodes.clone()).collect();
+        plan.placements.iter().filter(matches).flat_map(|placement| placement.before.nodes.clone()).collect();
     nodes.sort();
     nodes.dedup();
     nodes
@@ -305,7 +305,7 @@ fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location
     let is_for_promoted = locations.clone().any(|location| location.is_for_promoted);
     let (mut nodes, mut is_whole) = (Vec::new(), true);
     for name in primitives(service) {
-        let placements = plan.fates.iter().filter(|placement| placement.service.split(':').next() == Some(name));
+        let placements = plan.placements.iter().filter(|placement| placement.service.split(':').next() == Some(name));
         let places = placements
             .map(|placement| &placement.after)
             .filter(|place| !is_for_promoted || place.role == Role::Promoted);

@@ -44,7 +44,7 @@ impl Restart {
         let found = find(&configuration.services, id).zip(root(&configuration.services, id));
         let (service, root) = found.ok_or_else(|| OperationRefusal::Unknown(id.to_owned()))?;
         let names = primitives(root);
-        let placements = plan.fates.iter().filter(|placement| names.contains(placement.service.as_str()));
+        let placements = plan.placements.iter().filter(|placement| names.contains(placement.service.as_str()));
         let current_nodes: BTreeSet<&str> =
             placements.flat_map(|placement| &placement.before.nodes).map(String::as_str).collect();
         if let Some(node) = node.filter(|node| !current_nodes.contains(node)) {

@@ -87,7 +87,7 @@ pub fn state(configuration: &Configuration, status: &Status, now: Timestamp, ser
     }
     let plan = plan(configuration, status, now);
     let placements: Vec<&Placement> =
-        plan.fates.iter().filter(|placement| names.contains(placement.service.as_str())).collect();
+        plan.placements.iter().filter(|placement| names.contains(placement.service.as_str())).collect();
     let is_running = placements.iter().any(|placement| !placement.before.nodes.is_empty());
     let (stops, starts) = (is_planned(&plan, &names, Task::Stop), is_planned(&plan, &names, Task::Start));
     let has_failure = records(status, &names).any(|(_, record)| has_failed(record));

@@ -159,8 +159,11 @@ impl Simulation {
     /// The node where the service runs, or `-` if it is stopped.
     fn node_of(&self, service: &str) -> String {
         let plan = self.plan();
-        let placement =
-            plan.fates.iter().find(|placement| placement.service == service).expect("every service has a placement");
+        let placement = plan
+            .placements
+            .iter()
+            .find(|placement| placement.service == service)
+            .expect("every service has a placement");
         if placement.before.nodes.is_empty() { "-".into() } else { placement.before.nodes.concat() }
     }
 

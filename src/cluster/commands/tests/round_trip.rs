@@ -363,7 +363,7 @@ impl Choices {
                     let parent = members[..place].last().map(|it| it.id.clone()).filter(|_| self.flip());
                     let failure_policy =
                         self.pick(&[FailurePolicy::Whole, FailurePolicy::Independent, FailurePolicy::NonCritical]);
-                    policy.branches.insert(member.id.clone(), Branch { parent, bond: failure_policy });
+                    policy.branches.insert(member.id.clone(), Branch { parent, failure_policy });
                 }
             }
             if !is_device && self.flip() && policy != Policy::default() {

@@ -85,7 +85,8 @@ pub struct Branch {
     /// The member that this one depends on; `None` for a top-level member.
     pub parent: Option<String>,
     /// How a failure of this member affects the rest of the service.
-    pub bond: FailurePolicy,
+    #[serde(rename = "bond")]
+    pub failure_policy: FailurePolicy,
 }
 
 /// The failure policy of a branch: how its failure affects the rest of the service.

@@ -55,7 +55,7 @@ impl Walk<'_> {
             children.sort_by_key(|member| start_level(member));
         }
         for child in children {
-            let failure_policy = policy.branches.get(&child.id).map(|branch| branch.bond).unwrap_or_default();
+            let failure_policy = policy.branches.get(&child.id).map(|branch| branch.failure_policy).unwrap_or_default();
             let own = (failure_policy != FailurePolicy::Whole).then(|| (child.id.clone(), failure_policy));
             let branch = own.as_ref().or(branch);
             self.found.push(VisitedMember { id: child.id.clone(), branch: branch.cloned() });

@@ -77,9 +77,10 @@ impl Controller {
             let timing = self.bounds.of(&self.state, name);
             let timeout = heartbeat_timeout(timing);
             // An election postpones a loss, but only a message shows that a node has returned.
-            let is_reachable = contact.is_some_and(|it| now.since(it.heard) < heartbeat_timeout(timing.unextended()));
+            let is_reachable =
+                contact.is_some_and(|it| now.since(it.received_at) < heartbeat_timeout(timing.unextended()));
             let silent_since = match contact.filter(|_| !is_reachable) {
-                Some(contact) => leader_state.nodes.silent_since.insert(name.clone(), contact.heard),
+                Some(contact) => leader_state.nodes.silent_since.insert(name.clone(), contact.received_at),
                 None => leader_state.nodes.silent_since.remove(name),
             };
             let admitted_at = leader_state.nodes.admitted_at.get(name).copied().unwrap_or_default();
@@ -196,7 +197,7 @@ mod tests {
             let controller = Controller::new("alpha".into(), INCARNATION, LeaseTiming::ORDINARY, true);
             let mut leader = Self { state: Arc::new(state), controller };
             let term = LeaderTerm { number: 1, id: LeaderId::default(), since: instant(at) };
-            leader.proposals(at, Event::Reign(Some(term)));
+            leader.proposals(at, Event::Leadership(Some(term)));
             leader
         }
 
@@ -205,7 +206,7 @@ mod tests {
             self.controller.handle((instant(at), Timestamp(0)), &self.state, event, &mut actions);
             actions
                 .into_iter()
-                .filter_map(|it| if let Action::Insist(entry) = it { Some(*entry) } else { None })
+                .filter_map(|it| if let Action::ProposeUntilCommitted(entry) = it { Some(*entry) } else { None })
                 .collect()
         }
     }
@@ -215,7 +216,7 @@ mod tests {
         let mut leader = Leader::elected(0, false);
         views.into_iter().find_map(|(at, has_quorum)| {
             let proposals =
-                leader.proposals(at, Event::Look(MembershipView { has_quorum, ..MembershipView::default() }));
+                leader.proposals(at, Event::Poll(MembershipView { has_quorum, ..MembershipView::default() }));
             proposals.iter().any(|it| matches!(it, Entry::Report(Report::Lost { .. }))).then_some(at)
         })
     }
@@ -223,10 +224,11 @@ mod tests {
     #[test]
     fn new_leader_admits_a_lost_node_only_after_a_recent_message() {
         let mut leader = Leader::elected(10_000, true);
-        let mut admits = |at: u64, heard: u64| {
-            let contacts = [("bravo".into(), Contact { heard: instant(heard), start: Some(INCARNATION) })].into();
+        let mut admits = |at: u64, received_at: u64| {
+            let contacts =
+                [("bravo".into(), Contact { received_at: instant(received_at), start: Some(INCARNATION) })].into();
             let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
-            leader.proposals(at, Event::Look(view)).iter().any(|it| matches!(it, Entry::Report(Report::Joined { .. })))
+            leader.proposals(at, Event::Poll(view)).iter().any(|it| matches!(it, Entry::Report(Report::Joined { .. })))
         };
         assert!(!admits(10_100, 2_000));
         assert!(admits(10_200, 10_150));
@@ -236,14 +238,15 @@ mod tests {
     fn admitted_node_is_lost_only_a_whole_timeout_after_its_join() {
         let mut leader = Leader::elected(10_000, true);
         let reports = |leader: &mut Leader, at: u64| {
-            let contacts = [("bravo".into(), Contact { heard: instant(10_000), start: Some(INCARNATION) })].into();
+            let contacts =
+                [("bravo".into(), Contact { received_at: instant(10_000), start: Some(INCARNATION) })].into();
             let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
             let is_membership = |it: &Entry| matches!(it, Entry::Report(Report::Joined { .. } | Report::Lost { .. }));
-            leader.proposals(at, Event::Look(view)).into_iter().find(is_membership)
+            leader.proposals(at, Event::Poll(view)).into_iter().find(is_membership)
         };
         // A leader that does not look for a while begins all timeouts again.
         for at in (10_000..10_900).step_by(100) {
-            leader.proposals(at, Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }));
+            leader.proposals(at, Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() }));
         }
         let join = reports(&mut leader, 10_900).expect("the heartbeat is recent enough");
         Arc::make_mut(&mut leader.state).apply(LeaderId::default(), &join).expect("the entry is valid");
@@ -261,9 +264,10 @@ mod tests {
                 state.apply(LeaderId::default(), &Entry::Report(report.clone())).expect("the entry is valid");
             }
             leader.state = Arc::new(state);
-            let contacts = [("bravo".into(), Contact { heard: instant(10_050), start: Some(INCARNATION) })].into();
+            let contacts =
+                [("bravo".into(), Contact { received_at: instant(10_050), start: Some(INCARNATION) })].into();
             let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
-            let proposals = leader.proposals(10_100, Event::Look(view));
+            let proposals = leader.proposals(10_100, Event::Poll(view));
             proposals.iter().any(|it| matches!(it, Entry::Report(Report::Joined { .. })))
         };
         let reports = [Report::Left { node: "bravo".into(), at: None }, announcement("bravo", INCARNATION)];

@@ -339,7 +339,7 @@ impl Controller {
         }
     }
 
-    /// The plan that the caller has to compute, if one is due. Call this after each [`Event::Look`](crate::controller::Event::Look).
+    /// The plan that the caller has to compute, if one is due. Call this after each [`Event::Poll`](crate::controller::Event::Poll).
     pub fn take_plan_request(&mut self) -> Option<PlanRequest> {
         let planning = &mut self.leader_state.as_mut()?.plans.planning;
         match std::mem::replace(planning, Planning::Running) {
@@ -351,7 +351,7 @@ impl Controller {
         }
     }
 
-    /// Accepts the result of a [`PlanRequest`]. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
+    /// Accepts the result of a [`PlanRequest`]. It takes effect at the next [`Event::Poll`](crate::controller::Event::Poll).
     pub fn on_plan_computed(&mut self, computed: ComputedPlan) {
         if let Some(leader_state) =
             self.leader_state.as_mut().filter(|leader_state| leader_state.term == computed.request.term)
@@ -450,8 +450,8 @@ impl Controller {
         }
         for action in actions {
             match action {
-                transition::Action::Demand { node, demand: node_request } => self.send_request(node, node_request),
-                transition::Action::Turn { node, demand: node_request } => self.start_role_change(node, node_request),
+                transition::Action::Request { node, request } => self.send_request(node, request),
+                transition::Action::ChangeRole { node, request } => self.start_role_change(node, request),
                 transition::Action::Fence { node, how, delay, ticket: operation_id } => {
                     self.actions.push(Action::Fence { node, how, delay, ticket: operation_id })
                 }
@@ -465,7 +465,7 @@ impl Controller {
 
     /// Sends a request to a node. If it does not arrive, the transition resends it or the node is declared lost.
     pub(super) fn send_request(&mut self, node: String, node_request: NodeRequest) {
-        self.actions.push(Action::Demand { node, demand: node_request });
+        self.actions.push(Action::Request { node, request: node_request });
     }
 }
 

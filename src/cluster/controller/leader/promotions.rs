@@ -60,7 +60,9 @@ impl Controller {
 
     /// Sends a request that changes a volume's role. A promotion first waits until the node has the grant.
     pub(super) fn start_role_change(&mut self, node: String, node_request: NodeRequest) {
-        let NodeOperation::Call { call, .. } = &node_request.wish else { return self.send_request(node, node_request) };
+        let NodeOperation::Call { call, .. } = &node_request.operation else {
+            return self.send_request(node, node_request);
+        };
         if !effective::has_grants(&call.parameters) {
             return self.send_request(node, node_request);
         }

@@ -1,6 +1,6 @@
 //! The controller's side of a multi-copy resource: sends the grant view to the replica, and acts on its report.
 //!
-//! The lease and the promotion steps are those of a two-copy resource. The view replaces `Standing`, `Acquaint` and
+//! The lease and the promotion steps are those of a two-copy resource. The view replaces `SetInSync`, `SetHandshake` and
 //! `Advance`, and the report replaces the replica's events. So a replica that runs other rules than the record names gets
 //! no cluster handshake, does not connect, and is never promoted.
 //!
@@ -18,7 +18,7 @@ use crate::grants::{CopyTracker, HandOver, HolderEvent, TrackerAction, TrackerIn
 use crate::scheduler::effective::copies::has_ready_successor;
 use crate::scheduler::effective::diskless_attribute;
 use crate::state::grants::reach::Reach;
-use crate::state::{Charter, ClusterState};
+use crate::state::{ClusterState, MembershipEpoch};
 use shimai_model::copies::{CopyReport, DiskFitness, GrantView};
 use shimai_model::time::{Instant, earlier};
 
@@ -33,7 +33,7 @@ pub(in crate::controller) struct GrantViews {
 /// What a grant view depends on besides the applied log.
 #[derive(Debug, PartialEq, Eq)]
 struct LocalFacts {
-    voter_epoch: Charter,
+    voter_epoch: MembershipEpoch,
     grant_epoch: Option<u64>,
     joining: Option<String>,
     /// The members of the in-sync set that the Primary cannot reach.
@@ -107,7 +107,7 @@ impl Controller {
         std::mem::take(&mut self.grant_views.changed).into_iter().collect()
     }
 
-    /// Stores the report of a multi-copy replica. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
+    /// Stores the report of a multi-copy replica. It takes effect at the next [`Event::Poll`](crate::controller::Event::Poll).
     pub fn on_copy_report(&mut self, resource: &str, report: CopyReport) {
         self.poll_scope.touch(resource);
         if let Some(resource_state) = self.resource_states.get_mut(resource).filter(|it| it.multi_copy.is_started) {
@@ -208,7 +208,7 @@ impl Controller {
             self.resource_states.get(resource).filter(|it| it.is_up && it.unprotected_service.is_none())?;
         let MultiCopyState { tracker, hand_over, .. } = &resource_state.multi_copy;
         Some(LocalFacts {
-            voter_epoch: self.membership.charter,
+            voter_epoch: self.membership.membership_epoch,
             grant_epoch: self.holder.epoch(resource),
             joining: tracker.joining(record).map(str::to_owned),
             unreachable: record.counted.keys().filter(|node| tracker.is_unreachable(node)).cloned().collect(),

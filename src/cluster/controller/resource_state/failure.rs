@@ -12,7 +12,7 @@ pub(super) const REASON: &str = "its thread has ended or hangs; see the daemon's
 
 impl Controller {
     /// Handles a replica that will never reply to a client again. The work follows at the next
-    /// [`Event::Look`](crate::controller::Event::Look). It has no effect unless the resource is up, so the caller repeats it.
+    /// [`Event::Poll`](crate::controller::Event::Poll). It has no effect unless the resource is up, so the caller repeats it.
     pub fn on_replica_failed(&mut self, resource: &str) {
         let Some(state) = self.resource_states.get_mut(resource).filter(|state| state.is_up) else { return };
         state.has_failed = true;
@@ -29,7 +29,7 @@ impl Controller {
         (state.is_up, state.is_serving, state.restart) = (false, false, None);
         if state.unprotected_service.is_none() {
             // There may be a promotion that the plan does not know of. The resource needs a new one after it starts again.
-            self.send_order(resource, Order::Abdicate);
+            self.send_order(resource, Order::RevokeTenure);
             self.drive_holder(HolderEvent::Release { resource: resource.to_owned() });
         }
         // The disk state is not valid for the next start.

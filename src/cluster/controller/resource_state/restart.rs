@@ -68,7 +68,7 @@ impl ResourceState {
 }
 
 impl Controller {
-    /// Takes a step, whose work follows at the next [`Event::Look`](crate::controller::Event::Look). Returns false if it is not due:
+    /// Takes a step, whose work follows at the next [`Event::Poll`](crate::controller::Event::Poll). Returns false if it is not due:
     /// the resource is not up or is restarting already, or a plan has stopped it since `Begin`.
     pub fn take_restart_step(&mut self, resource: &str, step: RestartStep) -> bool {
         self.poll_scope.touch(resource);

@@ -58,8 +58,14 @@ impl Fixture {
         state.members.insert("a".into(), member);
         let (found, generations) = ([(0, 4)].into(), [(0, 8)].into());
         let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
-        let entry =
-            grants::GrantEntry::Force { grantee, lost: BTreeSet::new(), version: 0, found, generations, judged: None };
+        let entry = grants::GrantEntry::Force {
+            grantee,
+            lost: BTreeSet::new(),
+            version: 0,
+            found,
+            generations,
+            expiry_checked_by: None,
+        };
         state.apply(LEADER, &Entry::Grant { resource: "data".into(), entry }).unwrap();
         let disk = VolumeStatus {
             has_disk: true,
@@ -88,15 +94,19 @@ impl Fixture {
             version: 0,
             found,
             generations,
-            judged: None,
+            expiry_checked_by: None,
         };
         apply(&mut state, force, earlier);
-        apply(&mut state, grants::GrantEntry::Count { claim: claim(1), replica: grantee("b", earlier) }, earlier);
+        apply(&mut state, grants::GrantEntry::AddInSync { claim: claim(1), replica: grantee("b", earlier) }, earlier);
         if is_regranted {
             apply(&mut state, grants::GrantEntry::Release { claim: claim(2), is_unfit: false }, earlier);
             let generations = [(0, 6)].into();
-            let grant =
-                grants::GrantEntry::Grant { grantee: grantee("a", INCARNATION), after: 1, generations, judged: None };
+            let grant = grants::GrantEntry::Grant {
+                grantee: grantee("a", INCARNATION),
+                after: 1,
+                generations,
+                expiry_checked_by: None,
+            };
             apply(&mut state, grant, INCARNATION);
         }
         let (addresses, fingerprint) = (Vec::new(), String::new());
@@ -110,7 +120,7 @@ impl Fixture {
     /// The replica reports a change of its disk.
     fn change_disk(&mut self, change: impl FnOnce(&mut VolumeStatus)) {
         change(self.status.volumes.get_mut(&0).unwrap());
-        self.handle(Event::Word(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
+        self.handle(Event::Replica(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
         self.advance(Duration::from_secs(1));
     }
 
@@ -136,7 +146,7 @@ impl Fixture {
         let end = self.now + time;
         while self.now < end {
             self.now = self.now + POLL_INTERVAL;
-            self.handle(Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }));
+            self.handle(Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() }));
             while self.orders.front().is_some_and(|(_, order)| Some(order) != self.hangs_at.as_ref()) {
                 let (ticket, order) = self.orders.pop_front().unwrap();
                 self.execute_order(ticket, &order);
@@ -148,10 +158,10 @@ impl Fixture {
         match order {
             Order::Advance(to) => self.status.volumes.get_mut(&0).unwrap().generation = Some(to[&0]),
             Order::Serve => self.status.is_serving = true,
-            Order::StepDown | Order::Abdicate => self.status.is_serving = false,
+            Order::StepDown | Order::RevokeTenure => self.status.is_serving = false,
             _ => {}
         }
-        self.handle(Event::Word(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
+        self.handle(Event::Replica(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
         if let Some(ticket) = ticket {
             self.handle(Event::Done { ticket, result: Ok(()) });
         }
@@ -167,7 +177,7 @@ impl Fixture {
                     self.handle(Event::Renewed(grants::RenewalReply { nonce: renewal.nonce, grants: renewal.grants }));
                 }
                 // The state rejects invalid entries, such as dropping the last copy.
-                Action::Propose(entry) | Action::Insist(entry) => {
+                Action::Propose(entry) | Action::ProposeUntilCommitted(entry) => {
                     _ = Arc::make_mut(&mut self.state).apply(LEADER, &entry)
                 }
                 Action::Order { ticket, order, .. } => self.orders.push_back((ticket, order)),
@@ -194,7 +204,7 @@ fn holder_releases_the_grant_without_a_plan_when_the_last_copy_loses_its_disk() 
     let mut fixture = Fixture::granted(None);
     assert!(fixture.status.is_serving);
     fixture.status.volumes.insert(0, VolumeStatus::default());
-    fixture.handle(Event::Word(ReplicaEvent::Lost { resource: "data".into(), node: "a".into() }));
+    fixture.handle(Event::Replica(ReplicaEvent::Lost { resource: "data".into(), node: "a".into() }));
     fixture.advance(LeaseTiming::ORDINARY.lease());
     assert!(fixture.controller.holds_grant("data"), "a plan would stop what uses the volume first");
     fixture.advance(LeaseTiming::ORDINARY.lease() * 2);
@@ -208,7 +218,7 @@ fn diskless_holder_releases_the_grant_without_a_plan_when_it_cannot_reach_the_on
     Arc::make_mut(&mut fixture.state).status.nodes.entry("b".into()).or_default().is_member = true;
     fixture.status.volumes.insert(0, VolumeStatus::default());
     for node in ["a", "b"] {
-        fixture.handle(Event::Word(ReplicaEvent::Lost { resource: "data".into(), node: node.into() }));
+        fixture.handle(Event::Replica(ReplicaEvent::Lost { resource: "data".into(), node: node.into() }));
     }
     fixture.advance(RECONNECT_TIMEOUT / 2);
     assert!(fixture.controller.holds_grant("data") && fixture.status.is_serving);

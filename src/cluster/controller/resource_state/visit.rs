@@ -93,7 +93,7 @@ impl Controller {
             HolderAction::Permit { resource, permit } if is_renewal(resource, permit) => {}
             HolderAction::Permit { resource, .. }
             | HolderAction::Propose { resource, .. }
-            | HolderAction::Standing { resource, .. }
+            | HolderAction::SetInSync { resource, .. }
             | HolderAction::Begin { resource, .. }
             | HolderAction::Advance { resource, .. }
             | HolderAction::Suspend { resource, .. }
@@ -141,7 +141,7 @@ mod tests {
     fn visits(controller: &mut Controller, sample: &Sample, pause: Duration) -> usize {
         let (now, state) = (controller.now + pause, Arc::new(sample.state.clone()));
         for _ in 0..5 {
-            let poll = Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() });
+            let poll = Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() });
             controller.handle((now, Timestamp(0)), &state, poll, &mut Vec::new());
         }
         std::mem::take(&mut controller.poll_scope.visits)

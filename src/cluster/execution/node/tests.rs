@@ -50,9 +50,9 @@ impl Scenario {
     }
 
     fn request(&mut self, operation: NodeOperation) {
-        let operation_id = OperationId { leader: leader(1), round: 1, step: self.step };
+        let operation_id = OperationId { leader: leader(1), transition: 1, step: self.step };
         self.step += 1;
-        self.handle(Event::Demand(NodeRequest { ticket: operation_id, revision: 1, wish: operation }));
+        self.handle(Event::Request(NodeRequest { ticket: operation_id, revision: 1, operation }));
     }
 
     fn request_call(&mut self, service: &str, operation: &str, interval: u64) {
@@ -307,10 +307,10 @@ fn older_plan_cannot_act_on_an_unmanaged_or_maintained_service() {
     assert_eq!(scenario.actions(), ["step 1: it is in maintenance"]);
     scenario.request_call("db", "stop", 0);
     assert_eq!(scenario.actions(), ["step 3: it is not managed"]);
-    let operation_id = OperationId { leader: leader(1), round: 1, step: 9 };
+    let operation_id = OperationId { leader: leader(1), transition: 1, step: 9 };
     let operation =
         NodeOperation::Call { call: call("db", "stop", 0), terms: ResultContext::of(0), delay: Duration::ZERO };
-    scenario.handle(Event::Demand(NodeRequest { ticket: operation_id, revision: 2, wish: operation }));
+    scenario.handle(Event::Request(NodeRequest { ticket: operation_id, revision: 2, operation }));
     assert_eq!(scenario.actions(), ["no monitor of db"], "the new plan overrides the monitor");
 }
 

@@ -15,10 +15,11 @@ fn cluster(more: &str) -> ClusterState {
     let grantee = |node: &str| Grantee { node: node.into(), incarnation: INCARNATION };
     let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
     let lost = Default::default();
-    let force = GrantEntry::Force { grantee: grantee("a"), lost, version: 0, found, generations, judged: None };
+    let force =
+        GrantEntry::Force { grantee: grantee("a"), lost, version: 0, found, generations, expiry_checked_by: None };
     let claim = HolderClaim { epoch: 1, incarnation: INCARNATION, version: 1 };
     let starts = ["a", "b"].map(|node| Entry::Start { node: node.into(), incarnation: INCARNATION });
-    let grants = [force, GrantEntry::Count { claim, replica: grantee("b") }];
+    let grants = [force, GrantEntry::AddInSync { claim, replica: grantee("b") }];
     for entry in starts.into_iter().chain(grants.map(|entry| Entry::Grant { resource: "data".into(), entry })) {
         state.apply(LeaderId::default(), &entry).unwrap();
     }

@@ -74,9 +74,9 @@ impl Scenario {
             Action::Fence { node, how, .. } => format!("{how} {node}"),
             Action::Propose(report) => format!("{report:?}"),
             Action::Release { node } => format!("{node} may end"),
-            Action::Demand { node, demand: request } | Action::Turn { node, demand: request } => {
-                let turn = if matches!(action, Action::Turn { .. }) { "grant, then " } else { "" };
-                match &request.wish {
+            Action::Request { node, request } | Action::ChangeRole { node, request } => {
+                let turn = if matches!(action, Action::ChangeRole { .. }) { "grant, then " } else { "" };
+                match &request.operation {
                     NodeOperation::Cancel(key) => format!("cancel {} of {} on {node}", key.operation, key.service),
                     NodeOperation::Call { call, .. } => format!("{turn}{} {} on {node}", call.operation, call.service),
                 }
@@ -86,7 +86,7 @@ impl Scenario {
     }
 
     fn end_step(&mut self, step: usize, code: u8) {
-        let operation_id = OperationId { leader: LEADER, round: 7, step };
+        let operation_id = OperationId { leader: LEADER, transition: 7, step };
         let report = ended(&self.transition, operation_id, Some(code)).expect("a node runs the step");
         self.handle(Event::Report(&report));
     }
@@ -175,7 +175,10 @@ fn aborted_transition_starts_nothing_and_waits_for_running_steps() {
     scenario.handle(Event::Changed("a new configuration"));
     scenario.handle(Event::Report(&Report::Lost { node: "a".into(), at: None }));
     assert_eq!(scenario.transition.end(), None, "b still starts something");
-    scenario.handle(Event::Declined { ticket: OperationId { leader: LEADER, round: 7, step: 1 }, reason: "no".into() });
+    scenario.handle(Event::Declined {
+        ticket: OperationId { leader: LEADER, transition: 7, step: 1 },
+        reason: "no".into(),
+    });
     assert_eq!(scenario.transition.end(), Some(TransitionEnd::Again));
 }
 
@@ -200,24 +203,25 @@ fn request_is_resent_and_not_completed_by_another_transitions_result() {
     scenario.now = at(10);
     scenario.handle(Event::Tick);
     assert_eq!(scenario.actions, first);
-    let other = ended(&scenario.transition, OperationId { leader: LEADER, round: 7, step: 0 }, Some(0)).map(|report| {
-        match report {
-            Report::Operation { node, service, incarnation, record, reason, took, .. } => {
-                let operation_id = Some(OperationId { leader: LEADER, round: 6, step: 0 });
-                Report::Operation {
-                    node,
-                    service,
-                    incarnation,
-                    joins: None,
-                    ticket: operation_id,
-                    record,
-                    reason,
-                    took,
+    let other =
+        ended(&scenario.transition, OperationId { leader: LEADER, transition: 7, step: 0 }, Some(0)).map(|report| {
+            match report {
+                Report::Operation { node, service, incarnation, record, reason, took, .. } => {
+                    let operation_id = Some(OperationId { leader: LEADER, transition: 6, step: 0 });
+                    Report::Operation {
+                        node,
+                        service,
+                        incarnation,
+                        joins: None,
+                        ticket: operation_id,
+                        record,
+                        reason,
+                        took,
+                    }
                 }
+                other => other,
             }
-            other => other,
-        }
-    });
+        });
     scenario.handle(Event::Report(&other.unwrap()));
     assert_eq!(scenario.transition.end(), None);
 }
@@ -254,7 +258,7 @@ fn limited_failover_cancels_all_monitors_then_promotes_all_volumes_then_starts_m
     let mut started = Vec::new();
     for oldest in 0..plan.actions.len() {
         for requested in &scenario.actions {
-            let (Action::Demand { demand: request, .. } | Action::Turn { demand: request, .. }) = requested else {
+            let (Action::Request { request, .. } | Action::ChangeRole { request, .. }) = requested else {
                 panic!("expected an operation request")
             };
             started.push(request.ticket.step);
@@ -273,8 +277,9 @@ fn a_volume_changes_its_role_by_its_grant() {
     scenario.end_step(0, 0);
     assert_eq!(scenario.actions(), ["monitor data on a"]);
     let [
-        Action::Demand {
-            demand: NodeRequest { wish: NodeOperation::Call { call, terms, .. }, revision: 1, .. }, ..
+        Action::Request {
+            request: NodeRequest { operation: NodeOperation::Call { call, terms, .. }, revision: 1, .. },
+            ..
         },
     ] = scenario.actions.as_slice()
     else {
@@ -312,7 +317,7 @@ fn clone_instances_get_pre_and_post_notifications() {
         reason: None,
     };
     let actions = vec![action("db", Task::Start, "c"), action("db", Task::Promote, "a")];
-    let plan = Plan { actions, fates: vec![placement("a"), placement("b")], ..Plan::default() };
+    let plan = Plan { actions, placements: vec![placement("a"), placement("b")], ..Plan::default() };
     let mut scenario = Scenario::new(&plan, vec![clone.clone()], ConcurrencyLimits::default());
     let mut notified = Vec::new();
     while scenario.transition.end().is_none() {
@@ -386,8 +391,8 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
         let mut steps = 0;
         loop {
             for requested in std::mem::take(&mut scenario.actions) {
-                let (Action::Demand { demand: NodeRequest { ticket: operation_id, .. }, .. }
-                | Action::Turn { demand: NodeRequest { ticket: operation_id, .. }, .. }
+                let (Action::Request { request: NodeRequest { ticket: operation_id, .. }, .. }
+                | Action::ChangeRole { request: NodeRequest { ticket: operation_id, .. }, .. }
                 | Action::Fence { ticket: operation_id, .. }) = requested
                 else {
                     panic!("expected an operation request")

@@ -51,7 +51,7 @@ impl Fixture {
         let Some(TrackerAction::Propose(entry)) = action else { return action.map_or("", |_| "release").into() };
         match &*entry {
             Entry::Grant { entry: GrantEntry::Drop { node, .. }, .. } => format!("drop {node}"),
-            Entry::Grant { entry: GrantEntry::Count { replica, .. }, .. } => format!("count {}", replica.node),
+            Entry::Grant { entry: GrantEntry::AddInSync { replica, .. }, .. } => format!("count {}", replica.node),
             Entry::Copies { entry: CopyEntry::MergeSlots { .. }, .. } => "merge".into(),
             Entry::Copies { entry: CopyEntry::GenerationStored { number, nodes, .. }, .. } => {
                 format!("stored {number} on {nodes:?}")

@@ -19,7 +19,7 @@ fn nodes(names: &[&str]) -> BTreeSet<String> {
 
 fn peer_connected(incarnation: Incarnation, is_mirrored: bool) -> Event {
     let replica = Some(Grantee { node: "b".into(), incarnation });
-    Event::Meets { resource: "data".into(), replica, is_mirrored, is_current: Some(true) }
+    Event::PeerState { resource: "data".into(), replica, is_mirrored, is_current: Some(true) }
 }
 
 fn lost(node: &str) -> Event {
@@ -50,7 +50,7 @@ impl Fixture {
             version: 0,
             found,
             generations,
-            judged: None,
+            expiry_checked_by: None,
         });
         fixture
     }
@@ -60,7 +60,7 @@ impl Fixture {
         let mut fixture = Self::new();
         let actions = fixture.run_steps(0);
         assert!(
-            actions.iter().any(|it| matches!(it, Action::Propose { entry: GrantEntry::Bumped { .. }, .. })),
+            actions.iter().any(|it| matches!(it, Action::Propose { entry: GrantEntry::GenerationStored { .. }, .. })),
             "{actions:?}"
         );
         fixture.commit_proposal(&actions);
@@ -176,7 +176,8 @@ fn new_holder_closes_old_connections_and_advances_before_serving() {
 #[test]
 fn disk_with_an_unknown_generation_is_released_as_unfit() {
     let mut fixture = Fixture::new();
-    fixture.apply(GrantEntry::Bumped { claim: HolderClaim { epoch: 1, incarnation: INCARNATION, version: 1 } });
+    fixture
+        .apply(GrantEntry::GenerationStored { claim: HolderClaim { epoch: 1, incarnation: INCARNATION, version: 1 } });
     let mut actions = fixture.handle(0, Event::Tick);
     actions = fixture.handle(1, Event::Done { ticket: begun_ticket(&actions) });
     let actions =
@@ -196,7 +197,7 @@ fn lost_replica_leaves_the_permit_only_after_drop_and_a_durable_generation() {
     let [Action::Advance { generations, .. }] = actions.as_slice() else { panic!("{actions:?}") };
     let actions = fixture.handle(220, Event::Durable { resource: "data".into(), generations: generations.clone() });
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["a"])));
-    assert!(matches!(actions.last(), Some(Action::Propose { entry: GrantEntry::Bumped { .. }, .. })));
+    assert!(matches!(actions.last(), Some(Action::Propose { entry: GrantEntry::GenerationStored { .. }, .. })));
 }
 
 #[test]
@@ -216,7 +217,7 @@ fn replica_is_required_from_its_count_proposal_until_a_later_drop() {
         panic!("{actions:?}")
     };
     assert_eq!(wide.counted, nodes(&["a", "b"]));
-    // The peer is lost again while its `Count` is undecided, so a `Drop` is needed.
+    // The peer is lost again while its `AddInSync` is undecided, so a `Drop` is needed.
     let actions = fixture.handle(250, Event::Lost { resource: "data".into(), node: "b".into() });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: GrantEntry::Drop { .. }, .. }]), "{actions:?}");
     fixture.apply(late.clone());
@@ -293,10 +294,10 @@ fn a_successor_ends_the_tenure() {
     let mut fixture = Fixture::serving();
     let grantee = Grantee { node: "b".into(), incarnation: INCARNATION };
     let generations = BTreeMap::from([(0, 20)]);
-    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, judged: Some(LEADER) });
+    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, expiry_checked_by: Some(LEADER) });
     let actions = fixture.handle(5000, Event::Tick);
     let resource = || "data".to_owned();
-    let in_sync = Action::Standing { resource: resource(), is_counted: false };
+    let in_sync = Action::SetInSync { resource: resource(), is_in_sync: false };
     assert_eq!(actions, [in_sync, Action::End { resource: resource(), tenure: 1 }]);
 }
 
@@ -315,13 +316,13 @@ fn higher_epoch_from_the_peer_ends_the_tenure_before_the_log_does() {
 fn release_quiesces_first_and_a_direct_regrant_keeps_the_tenure() {
     let mut fixture = Fixture::serving();
     let mut actions = fixture.handle(200, Event::Release { resource: "data".into() });
-    assert_eq!(steps(&actions), [RoleStep::Quiesce]);
+    assert_eq!(steps(&actions), [RoleStep::Demote]);
     actions = fixture.handle(210, Event::Done { ticket: begun_ticket(&actions) });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: GrantEntry::Release { is_unfit: false, .. }, .. }]));
     fixture.commit_proposal(&actions);
     assert_eq!(fixture.handle(220, Event::Tick), []);
     let (grantee, generations) = (Grantee { node: "a".into(), incarnation: INCARNATION }, BTreeMap::from([(0, 20)]));
-    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, judged: None });
+    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, expiry_checked_by: None });
     let actions = fixture.handle(230, Event::Tick);
     assert_eq!(steps(&actions), [RoleStep::Close]);
     assert!(!actions.iter().any(|action| matches!(action, Action::End { .. })), "{actions:?}");
@@ -333,7 +334,7 @@ fn a_restarted_daemon_resumes_nothing() {
     let restarted = Incarnation { counter: 2, random: 2 };
     fixture.holder = Holder::new("a".into(), restarted, Settings::default());
     let actions = fixture.handle(0, Event::Tick);
-    assert_eq!(actions, [Action::Standing { resource: "data".into(), is_counted: true }]);
+    assert_eq!(actions, [Action::SetInSync { resource: "data".into(), is_in_sync: true }]);
 }
 
 #[test]
@@ -356,7 +357,7 @@ fn resynced_local_disk_rejoins_the_in_sync_set_and_survives_peer_loss() {
     let actions = fixture.handle(200, lost("a"));
     fixture.commit_proposal(&actions);
     let interim = BTreeMap::from([(0, 10)]);
-    fixture.handle(210, Event::Carries { resource: "data".into(), generations: interim });
+    fixture.handle(210, Event::LocalGenerations { resource: "data".into(), generations: interim });
     let actions = fixture.handle(215, peer_connected(INCARNATION, true));
     fixture.commit_proposal(&actions);
     let actions = fixture.handle(220, Event::Tick);
@@ -378,7 +379,7 @@ fn local_disk_does_not_rejoin_the_in_sync_set_without_an_in_sync_peer() {
     let actions = fixture.handle(200, lost("a"));
     fixture.commit_proposal(&actions);
     fixture.handle(210, lost("b"));
-    let alone = Event::Meets { resource: "data".into(), replica: None, is_mirrored: false, is_current: Some(true) };
+    let alone = Event::PeerState { resource: "data".into(), replica: None, is_mirrored: false, is_current: Some(true) };
     assert_eq!(fixture.handle(220, alone), []);
 }
 
@@ -406,5 +407,5 @@ fn release_before_the_disk_check_writes_no_generation() {
     let mut fixture = Fixture::new();
     fixture.handle(0, Event::Tick);
     let actions = fixture.handle(1, Event::Release { resource: "data".into() });
-    assert!(matches!(actions.as_slice(), [Action::Begin { step: RoleStep::Quiesce, .. }]), "{actions:?}");
+    assert!(matches!(actions.as_slice(), [Action::Begin { step: RoleStep::Demote, .. }]), "{actions:?}");
 }

@@ -38,12 +38,12 @@ impl Fixture {
             version: 0,
             found,
             generations,
-            judged: None,
+            expiry_checked_by: None,
         };
         let mut fixture = Self { leader: Leader::new(LeaseTiming::ORDINARY, 7), state, actions: Vec::new(), nonce: 0 };
         fixture.apply(force);
         let claim = super::super::HolderClaim { epoch: 1, incarnation: INCARNATION, version: 1 };
-        fixture.apply(GrantEntry::Count { claim, replica: grantee("b") });
+        fixture.apply(GrantEntry::AddInSync { claim, replica: grantee("b") });
         fixture.handle(10_000, Event::Elected { leader: LEADER, since: at(10_000) });
         fixture.handle(10_000, Event::Want { resource: "data".into(), node: Some("b".into()) });
         fixture
@@ -62,8 +62,7 @@ impl Fixture {
     fn renew(&mut self, milliseconds: u64, last_reply: Option<u64>) -> Vec<Action> {
         self.nonce += 1;
         let (node, incarnation, nonce) = ("a".into(), INCARNATION, self.nonce);
-        let renewal =
-            Renewal { node, incarnation, nonce, heard: last_reply, grants: BTreeMap::from([("data".into(), 1)]) };
+        let renewal = Renewal { node, incarnation, nonce, last_reply, grants: BTreeMap::from([("data".into(), 1)]) };
         match self.handle(milliseconds, Event::Renewal(renewal)).as_slice() {
             [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round }),
             actions => panic!("{actions:?}"),
@@ -77,7 +76,7 @@ impl Fixture {
 }
 
 fn is_grant_to(actions: &[Action], node: &str, expiry_checked_by: Option<LeaderId>) -> bool {
-    matches!(actions, [Action::Propose { entry: GrantEntry::Grant { grantee, judged: found, .. }, .. }]
+    matches!(actions, [Action::Propose { entry: GrantEntry::Grant { grantee, expiry_checked_by: found, .. }, .. }]
         if grantee.node == node && *found == expiry_checked_by)
 }
 
@@ -116,7 +115,7 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
     let mut fixture = Fixture::new();
     let renewal = |nonce| {
         let grants = BTreeMap::from([("data".into(), 1)]);
-        Event::Renewal(Renewal { node: "a".into(), incarnation: INCARNATION, nonce, heard: None, grants })
+        Event::Renewal(Renewal { node: "a".into(), incarnation: INCARNATION, nonce, last_reply: None, grants })
     };
     assert_eq!(fixture.handle(10_100, renewal(1)), [Action::Confirm { round: 1 }]);
     assert_eq!(fixture.handle(10_110, renewal(2)), []);
@@ -134,7 +133,7 @@ fn round_that_outlasts_the_renewal_interval_answers_only_the_renewals_before_it(
     let mut fixture = Fixture::new();
     for nonce in 1..=3 {
         let grants = BTreeMap::from([("data".into(), 1)]);
-        let renewal = Renewal { node: "a".into(), incarnation: INCARNATION, nonce, heard: None, grants };
+        let renewal = Renewal { node: "a".into(), incarnation: INCARNATION, nonce, last_reply: None, grants };
         assert_eq!(fixture.handle(10_000 + 375 * nonce, Event::Renewal(renewal)), [Action::Confirm { round: nonce }]);
     }
     for round in [1, 3] {
@@ -225,6 +224,6 @@ fn force_is_void_after_the_record_changes() {
     let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
     fixture.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
     let (grantee, generations) = (Grantee { node: "a".into(), incarnation: INCARNATION }, BTreeMap::from([(0, 20)]));
-    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, judged: Some(LEADER) });
+    fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, expiry_checked_by: Some(LEADER) });
     assert_eq!(fixture.handle(13_000, Event::Tick), [], "the resource was granted in the meantime");
 }

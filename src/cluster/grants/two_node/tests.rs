@@ -54,7 +54,8 @@ impl Fixture {
     fn handle(&mut self, milliseconds: u64, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let Self { ref state, ref voters, is_leading, method, is_vetoed, .. } = *self;
-        let view = View { state, voters, is_leading, charter: state.charter, means: method, is_vetoed };
+        let view =
+            View { state, voters, is_leading, membership_epoch: state.membership_epoch, means: method, is_vetoed };
         self.failover.handle(at(milliseconds), view, event, &mut actions);
         actions
     }
@@ -86,7 +87,7 @@ fn first_ranked_node_fences_and_starts_a_new_voter_set_epoch() {
     assert_eq!(fixture.handle(2300, Event::Fenced { request: 1, is_confirmed: true }), [], "that request has ended");
     let actions = fixture.handle(2400, Event::Fenced { request: 2, is_confirmed: true });
     assert!(
-        matches!(actions.as_slice(), [Action::Rewrite { charter: epoch, dead, since }] if (epoch.number, dead.as_deref(), *since) == (1, Some("b"), at(100)))
+        matches!(actions.as_slice(), [Action::Rewrite { membership_epoch: epoch, dead, since }] if (epoch.number, dead.as_deref(), *since) == (1, Some("b"), at(100)))
     );
 }
 
@@ -161,8 +162,14 @@ fn exactly_one_node_goes_first_for_any_set_of_holders() {
         for node in holders {
             let grantee = Grantee { node: (*node).into(), incarnation: incarnation(1) };
             let (lost, found, generations) = (BTreeSet::new(), [(0, 6)].into(), [(0, 8)].into());
-            let entry =
-                crate::grants::GrantEntry::Force { grantee, lost, version: 0, found, generations, judged: None };
+            let entry = crate::grants::GrantEntry::Force {
+                grantee,
+                lost,
+                version: 0,
+                found,
+                generations,
+                expiry_checked_by: None,
+            };
             fixture.apply(Entry::Grant { resource: format!("of-{node}"), entry });
         }
         let found = (goes_first(&fixture.state, "a", "b"), goes_first(&fixture.state, "b", "a"));
@@ -179,13 +186,13 @@ fn veto_delays_fencing_until_it_is_lifted() {
 }
 
 fn mark(number: u64, claims: bool) -> QuorumMark {
-    QuorumMark { charter: Charter { number, random: 0 }, claims }
+    QuorumMark { membership_epoch: MembershipEpoch { number, random: 0 }, claims }
 }
 
 /// A node in voter-set epoch 7 whose claim is being written to the quorum disk.
 fn claiming() -> Fixture {
     let mut fixture = Fixture { method: Some(FailoverMethod::Register), ..Fixture::new() };
-    fixture.state.charter.number = 7;
+    fixture.state.membership_epoch.number = 7;
     assert_eq!(fixture.handle(0, Event::Tick), [Action::Mark(mark(7, false))]);
     assert_eq!(fixture.handle(100, Event::Lost), [Action::StopConsensus], "one write at a time");
     let free = Event::Marked { other: Some(mark(7, false)) };

@@ -45,7 +45,7 @@ impl AdviceGoal<'_> {
 }
 
 fn placements_of<'a>(plan: &'a Plan, service: &'a str) -> impl Iterator<Item = &'a Placement> + Clone {
-    plan.fates.iter().filter(move |placement| placement.service.split(':').next() == Some(service))
+    plan.placements.iter().filter(move |placement| placement.service.split(':').next() == Some(service))
 }
 
 /// The configuration as it was written, and the status.

@@ -62,7 +62,7 @@ impl AlertEvent {
     /// The alert for a timeline event about membership, fencing or storage. Service events give `None`, because the
     /// node that ran the operation reports those.
     #[must_use]
-    pub fn of_happening(state: &ClusterState, event: &TimelineEvent) -> Option<Self> {
+    pub fn of_timeline_event(state: &ClusterState, event: &TimelineEvent) -> Option<Self> {
         let TimelineEvent { kind, node, detail, .. } = event;
         if kind.is_storage() {
             return Some(Self::of_storage(event));

@@ -66,7 +66,7 @@ fn node_and_fencing_alerts_have_pacemakers_variables() {
     ];
     let state = state(&all);
     let event: Vec<Option<AlertEvent>> =
-        state.timeline.after(0).map(|timeline_event| AlertEvent::of_happening(&state, timeline_event)).collect();
+        state.timeline.after(0).map(|timeline_event| AlertEvent::of_timeline_event(&state, timeline_event)).collect();
     let expected = [
         Some("desc=member|kind=node|node=a|nodeid=3"),
         Some("desc=lost|kind=node|node=a|nodeid=3"),
@@ -127,7 +127,7 @@ fn alert_runs_once_per_recipient_and_only_for_selected_kinds() {
     let alerts = [mail, muted, alert("deaf", &[AlertKind::Resources], &[]), alert("log", &[AlertKind::Nodes], &[])];
     let state = state(&[joined("a", 1)]);
     let timeline_event = state.timeline.after(0).next().unwrap();
-    let calls = AlertEvent::of_happening(&state, timeline_event).unwrap().calls(&alerts, 9, TIME);
+    let calls = AlertEvent::of_timeline_event(&state, timeline_event).unwrap().calls(&alerts, 9, TIME);
     let summaries: Vec<String> = calls.iter().map(|call| format!("{} for {}", call.path, call.recipient)).collect();
     assert_eq!(summaries, ["/alerts/mail for x@example.org", "/alerts/mail for y@example.org", "/alerts/log for "]);
     let first: Vec<String> = calls[0].environment.iter().map(|(name, value)| format!("{name}={value}")).collect();

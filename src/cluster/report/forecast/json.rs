@@ -19,7 +19,7 @@ pub fn forecast_json(state: &ClusterState, voting: &VoterSet, failures: &Simulat
     let Prediction { partitions, plan, unfenceable, volumes } = Predictor::new(state, voting, now).predict(failures);
     let has_quorum = voting.votes(|voter| partitions.is_quorate(&voter.name)) > 0;
     let volumes = list(&volumes, |(name, it)| json!({ "name": name, "is-served": it.is_served, "message": it.text }));
-    let resources = list(&plan.fates, |it| {
+    let resources = list(&plan.placements, |it| {
         crate::report::json::instance(&service_line(&Placement { before: it.after.clone(), ..it.clone() }))
     });
     json!({

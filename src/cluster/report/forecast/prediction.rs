@@ -40,7 +40,7 @@ impl Prediction {
     /// The services that would run in the partition that continues.
     pub(super) fn running(&self) -> BTreeSet<&str> {
         let placed =
-            self.plan.fates.iter().filter(|it| it.after.nodes.iter().any(|node| self.partitions.is_quorate(node)));
+            self.plan.placements.iter().filter(|it| it.after.nodes.iter().any(|node| self.partitions.is_quorate(node)));
         placed.map(|it| without_instance(&it.service)).collect()
     }
 
@@ -65,7 +65,7 @@ impl<'a> Predictor<'a> {
             targets.filter(|node| !has_device_for(&self.configuration, node, &partitions.quorate)).collect();
         remove_waiting_actions(&mut plan, &unfenceable);
         let mut instances: BTreeMap<&str, Instances<'_>> = BTreeMap::new();
-        for placement in &plan.fates {
+        for placement in &plan.placements {
             instances.entry(without_instance(&placement.service)).or_default().add(&placement.after, &partitions);
         }
         let mut volumes = BTreeMap::new();
@@ -118,7 +118,7 @@ fn remove_waiting_actions(plan: &mut Plan, nodes: &[String]) {
     }
     let waiting: BTreeSet<_> = plan.actions.iter().zip(waits).filter(|it| it.1).map(|it| it.0.clone()).collect();
     for action in waiting.iter().filter(|action| matches!(action.task, Task::Start | Task::Promote)) {
-        for placement in &mut plan.fates {
+        for placement in &mut plan.placements {
             if placement.service == action.service && placement.after.nodes.contains(&action.node) {
                 match action.task {
                     Task::Start => placement.after = Assignment { nodes: Vec::new(), role: Role::Stopped },

@@ -131,9 +131,8 @@ impl Cluster {
         self.transition.take_if(|transition| transition.end().is_some());
         for action in actions {
             match action {
-                transition::Action::Demand { node, demand: request }
-                | transition::Action::Turn { node, demand: request } => {
-                    self.drive_executor(usize::from(node == NODES[1]), node::Event::Demand(request));
+                transition::Action::Request { node, request } | transition::Action::ChangeRole { node, request } => {
+                    self.drive_executor(usize::from(node == NODES[1]), node::Event::Request(request));
                 }
                 transition::Action::Propose(report) => self.record(&report),
                 other => panic!("{other:?}"),

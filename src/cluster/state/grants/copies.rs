@@ -175,11 +175,11 @@ impl CopyRecord {
         latest: &impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
         match entry {
-            GrantEntry::Grant { grantee, after, judged: expiry_checked_by, .. } => {
+            GrantEntry::Grant { grantee, after, expiry_checked_by, .. } => {
                 record.check_grant(by, grantee, *after, *expiry_checked_by, latest)?;
                 self.grant(record, grantee)?;
             }
-            GrantEntry::Force { grantee, lost, version, generations, judged: expiry_checked_by, .. } => {
+            GrantEntry::Force { grantee, lost, version, generations, expiry_checked_by, .. } => {
                 record.check_force(by, grantee, (lost, *version), *expiry_checked_by, latest)?;
                 self.force(record, grantee, lost, generations)?;
             }
@@ -188,17 +188,17 @@ impl CopyRecord {
                 if record.counted.keys().all(|other| other == node) {
                     return Err(GrantRefusal::LastReplica(node.clone()));
                 }
-                // The node may not be in the set but have a pending `Count`, which the new version makes stale.
+                // The node may not be in the set but have a pending `AddInSync`, which the new version makes stale.
                 record.counted.remove(node);
                 self.number += 1;
             }
-            GrantEntry::Count { claim, replica } => {
+            GrantEntry::AddInSync { claim, replica } => {
                 record.check_holder(claim)?;
                 check_latest(replica, latest)?;
                 self.count(record, replica)?;
             }
             GrantEntry::Release { .. } => record.apply_entry(by, entry, latest)?,
-            GrantEntry::Adopt { .. } | GrantEntry::Bumped { .. } | GrantEntry::DisksStored { .. } => {
+            GrantEntry::Adopt { .. } | GrantEntry::GenerationStored { .. } | GrantEntry::DisksStored { .. } => {
                 return Err(GrantRefusal::Nothing);
             }
         }

@@ -111,7 +111,8 @@ pub enum GrantEntry {
         generations: BTreeMap<u16, u64>,
         /// The leader whose clock showed that the previous holder's lease has expired. Void if another leader wrote the
         /// entry.
-        judged: Option<LeaderId>,
+        #[serde(rename = "judged")]
+        expiry_checked_by: Option<LeaderId>,
     },
     /// Removes a replica from the in-sync set. Writes acknowledged from now on may be missing there.
     Drop {
@@ -124,7 +125,8 @@ pub enum GrantEntry {
         generations: BTreeMap<u16, u64>,
     },
     /// Adds a fully synchronized replica to the in-sync set.
-    Count {
+    #[serde(rename = "Count")]
+    AddInSync {
         /// The proposing holder.
         claim: HolderClaim,
         /// The replica's node and incarnation.
@@ -139,7 +141,8 @@ pub enum GrantEntry {
         generations: BTreeMap<u16, u64>,
     },
     /// Records that the current generation is durable on every in-sync replica, which removes its parents.
-    Bumped {
+    #[serde(rename = "Bumped")]
+    GenerationStored {
         /// The proposing holder.
         claim: HolderClaim,
     },
@@ -172,7 +175,8 @@ pub enum GrantEntry {
         /// A new generation for each volume.
         generations: BTreeMap<u16, u64>,
         /// The leader whose clock showed that the previous holder's lease has expired, as in `Grant`.
-        judged: Option<LeaderId>,
+        #[serde(rename = "judged")]
+        expiry_checked_by: Option<LeaderId>,
     },
 }
 
@@ -269,7 +273,7 @@ impl Record {
         latest: &impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
         match entry {
-            GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by } => {
+            GrantEntry::Grant { grantee, after, generations, expiry_checked_by } => {
                 self.check_grant(by, grantee, *after, *expiry_checked_by, latest)?;
                 if !self.counted.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
                     return Err(GrantRefusal::NotCounted(grantee.node.clone()));
@@ -284,12 +288,12 @@ impl Record {
                 if self.counted.keys().all(|other| other == node) {
                     return Err(GrantRefusal::LastReplica(node.clone()));
                 }
-                // The node may not be in the set but have a pending `Count`, which the new version makes stale.
+                // The node may not be in the set but have a pending `AddInSync`, which the new version makes stale.
                 self.counted.remove(node);
                 let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
                 if is_own && generations.is_empty() { Ok(()) } else { self.start_generations(generations) }
             }
-            GrantEntry::Count { claim, replica } => {
+            GrantEntry::AddInSync { claim, replica } => {
                 self.check_holder(claim)?;
                 check_latest(replica, latest)?;
                 self.counted.insert(replica.node.clone(), replica.incarnation);
@@ -303,7 +307,7 @@ impl Record {
                 self.check_holder(claim)?;
                 self.start_generations(generations)
             }
-            GrantEntry::Bumped { claim } => {
+            GrantEntry::GenerationStored { claim } => {
                 self.check_holder(claim)?;
                 if self.generations.values().all(|chain| chain.parents.is_empty()) {
                     return Err(GrantRefusal::Nothing);
@@ -327,7 +331,7 @@ impl Record {
                 self.unfit.extend(holder.filter(|_| *is_unfit).map(|holder| (holder.node, holder.incarnation)));
                 Ok(())
             }
-            GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by } => {
+            GrantEntry::Force { grantee, lost, version, found, generations, expiry_checked_by } => {
                 self.check_force(by, grantee, (lost, *version), *expiry_checked_by, latest)?;
                 self.force(grantee, lost, found, generations)
             }

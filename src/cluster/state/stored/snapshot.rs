@@ -12,14 +12,15 @@ use crate::state::changes::ChangeJournal;
 use crate::state::grants::removed::RemovedRecords;
 use crate::state::grants::{CopyRecord, GrantLedger, Record};
 use crate::state::timeline::Timeline;
-use crate::state::{Charter, ClusterState, Incarnation, Member, Revision};
+use crate::state::{ClusterState, Incarnation, Member, MembershipEpoch, Revision};
 use crate::status::Status;
 
 /// Borrows the state while it is encoded, so that a snapshot costs no copy.
 #[derive(Serialize, Deserialize)]
 struct StoredState<'a> {
     name: Cow<'a, str>,
-    charter: Charter,
+    #[serde(rename = "charter")]
+    membership_epoch: MembershipEpoch,
     members: Cow<'a, BTreeMap<String, Member>>,
     leaving: Cow<'a, BTreeSet<String>>,
     #[serde(default)]
@@ -55,7 +56,7 @@ impl Serialize for ClusterState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let stored = StoredState {
             name: Cow::Borrowed(&self.name),
-            charter: self.charter,
+            membership_epoch: self.membership_epoch,
             members: Cow::Borrowed(&self.members),
             leaving: Cow::Borrowed(&self.leaving),
             votes: Cow::Borrowed(&self.votes),
@@ -82,7 +83,7 @@ impl<'de> Deserialize<'de> for ClusterState {
         let StoredGrants { records, catalog, copies, level, removed } = stored.grants;
         Ok(Self {
             name: stored.name.into_owned(),
-            charter: stored.charter,
+            membership_epoch: stored.membership_epoch,
             members: stored.members.into_owned(),
             leaving: stored.leaving.into_owned(),
             votes: stored.votes.into_owned(),

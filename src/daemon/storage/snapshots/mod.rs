@@ -233,7 +233,7 @@ async fn discard_stalled(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     loop {
-        let is_leader = leadership.current_and_update().reign.is_some();
+        let is_leader = leadership.current_and_update().leader_term.is_some();
         let state = states.current_and_update();
         if is_leader && catalog::has_stalled_snapshots(&state) {
             commit(manager, catalog::advance_snapshots).await;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::*;
 
 fn header() -> StoreHeader {
-    StoreHeader::new("cluster".into(), "a".into(), 1, Charter { number: 1, random: 7 })
+    StoreHeader::new("cluster".into(), "a".into(), 1, MembershipEpoch { number: 1, random: 7 })
 }
 
 struct Builder;
@@ -49,8 +49,11 @@ fn state_machine_stops_at_a_transaction_of_a_later_release() {
 
 #[test]
 fn state_machine_stops_with_an_error_at_an_entry_that_panics() {
-    let charter = Charter { number: u64::MAX, random: 1 };
-    let entries = [(1, Entry::Found { name: "c".into(), charter }), (2, Entry::Rewrite { charter, dead: None })];
+    let membership_epoch = MembershipEpoch { number: u64::MAX, random: 1 };
+    let entries = [
+        (1, Entry::Found { name: "c".into(), membership_epoch }),
+        (2, Entry::Rewrite { membership_epoch, dead: None }),
+    ];
     run(async {
         let (_dir, _log, mut machine) = Builder.build().await.unwrap();
         let entries = entries
@@ -68,7 +71,7 @@ struct StoreContents {
     committed: Option<LogId<u64>>,
     purged: Option<LogId<u64>>,
     entries: Vec<LogEntry>,
-    epoch: Charter,
+    epoch: MembershipEpoch,
 }
 
 fn read_store(dir: &Path) -> Result<StoreContents, StoreError> {
@@ -119,7 +122,7 @@ fn history() -> (TempDir, PathBuf, Vec<(u64, StoreContents)>) {
         assert_eq!(store.log.try_get_log_entries(..).await.unwrap(), [entry(1, 1), entry(2, 2)]);
     });
     store.log.close();
-    drop(Store::rewrite(dir.path(), Charter { number: 2, random: 5 }, None, store.machine.clone()).unwrap());
+    drop(Store::rewrite(dir.path(), MembershipEpoch { number: 2, random: 5 }, None, store.machine.clone()).unwrap());
     record_step(&mut steps);
     (dir, path, steps)
 }
@@ -217,7 +220,7 @@ fn log_that_lost_durable_records_is_refused_and_its_epoch_stays_known() {
     zeroed[usize::try_from(steps[1].0).unwrap()..].fill(0);
     fs::write(&path, zeroed).unwrap();
     assert!(is_damaged(dir.path()));
-    let epoch = Some(Charter { number: 2, random: 5 });
+    let epoch = Some(MembershipEpoch { number: 2, random: 5 });
     assert_eq!(Store::epoch_of_lost_store(dir.path()), epoch);
     fs::remove_file(&path).unwrap();
     assert_eq!(Store::epoch_of_lost_store(dir.path()), epoch);

@@ -107,7 +107,7 @@ fn rebuild_after_a_cut_before_the_purge_continues_after_the_snapshot() {
         let (dir, mut store) = store_that_is_behind().await;
         assert!(install(&mut store.machine, encoded_state()).await);
         drop(store);
-        let epoch = Charter { number: 2, random: 8 };
+        let epoch = MembershipEpoch { number: 2, random: 8 };
         StoppedStore::open(dir.path()).unwrap().commit_alone(epoch, Vec::new()).unwrap();
         let contents = read_store(dir.path()).unwrap();
         assert_eq!(contents.purged, Some(received()));

@@ -84,7 +84,7 @@ impl Resource {
     pub(crate) fn on_multi_copy_command(&mut self, id: CommandId, command: Command) {
         use Command as C;
         self.rules.note_change(&mut self.out);
-        if matches!(command, C::Secondary | C::StepDown | C::Abdicate | C::Down) {
+        if matches!(command, C::Secondary | C::StepDown | C::RevokeTenure | C::Down) {
             self.cancel_promotion();
         }
         let result =
@@ -95,9 +95,9 @@ impl Resource {
                     self.commands.demotion_with_open_clients = Some(id);
                     return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id);
                 }
-                C::Abdicate => return self.revoke_tenure(id),
+                C::RevokeTenure => return self.revoke_tenure(id),
                 C::Down => return self.commands.begin_down(&mut self.out, self.role, &self.lease, &self.volumes, id),
-                C::Part { .. } => {
+                C::ClosePreviousHolder { .. } => {
                     self.close_sessions_as_copy();
                     return self.commands.awaiting_drain.push(id);
                 }
@@ -133,7 +133,7 @@ impl Resource {
                 C::Connect { discard_my_data: true, .. } | C::InvalidateRemote { .. } | C::Resolve { .. } => {
                     return self.refuse_two_copy_command(id, "invalidate");
                 }
-                C::NewCurrentUuid { .. } | C::Outdate { .. } | C::Vouch { .. } | C::MarkRestore { .. } => {
+                C::NewCurrentUuid { .. } | C::Outdate { .. } | C::ConfirmInSync { .. } | C::MarkRestore { .. } => {
                     return self.refuse_two_copy_command(id, "why");
                 }
             };

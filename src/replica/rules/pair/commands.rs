@@ -59,13 +59,13 @@ impl Resource {
             Command::MarkRestore { is_unfinished } => return self.mark_restore(id, is_unfinished),
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
-            Command::Part { keeps_secondary } => return self.close_previous_holder(id, keeps_secondary),
-            Command::Vouch { is_own } => self.confirm_in_sync(is_own),
+            Command::ClosePreviousHolder { keeps_secondary } => return self.close_previous_holder(id, keeps_secondary),
+            Command::ConfirmInSync { is_own } => self.confirm_in_sync(is_own),
             Command::StepDown => {
                 self.commands.demotion_with_open_clients = Some(id);
                 return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id);
             }
-            Command::Abdicate => return self.revoke_tenure(id),
+            Command::RevokeTenure => return self.revoke_tenure(id),
             Command::Down => return self.commands.begin_down(&mut self.out, self.role, &self.lease, &self.volumes, id),
             Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
                 self.on_adjust(peers, volumes, handlers, suspend_without_data)

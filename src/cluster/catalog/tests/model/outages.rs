@@ -77,7 +77,7 @@ impl Model {
             }
             // The node may only be cut off from the cluster, and still replicate.
             2 if self.cluster.state.catalog.volumes.get(name).is_some_and(|it| it.is_unprepared(node)) => {
-                self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
+                self.cluster.as_holder(name, |claim| GrantEntry::AddInSync { claim, replica });
             }
             4 => self.restart_record_during_outage(name),
             _ => self.command(other, name),

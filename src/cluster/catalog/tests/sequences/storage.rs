@@ -176,7 +176,7 @@ impl Model {
         for node in &wanted {
             let replica = self.cluster.grantee(node);
             if self.cluster.state.grants.record(name).unwrap().counted.get(node) != Some(&replica.incarnation) {
-                self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
+                self.cluster.as_holder(name, |claim| GrantEntry::AddInSync { claim, replica });
             }
         }
         // Below its minimum, the Primary keeps the absent copies in the in-sync set.

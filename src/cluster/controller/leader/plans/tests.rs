@@ -30,7 +30,7 @@ impl Cluster {
         let now = Instant::default();
         let mut cluster =
             Self { leader, sample, now, hanging, in_flight: Vec::new(), calls: Vec::new(), last_call: 100 };
-        cluster.handle(Event::Reign(Some(LeaderTerm { number: 1, id: LeaderId::default(), since: now })));
+        cluster.handle(Event::Leadership(Some(LeaderTerm { number: 1, id: LeaderId::default(), since: now })));
         cluster
     }
 
@@ -38,9 +38,9 @@ impl Cluster {
     fn run(&mut self) {
         for _ in 0..30 {
             self.now = self.now + POLL_INTERVAL;
-            let contact = |name: &String| (name.clone(), Contact { heard: self.now, start: Some(INCARNATION) });
+            let contact = |name: &String| (name.clone(), Contact { received_at: self.now, start: Some(INCARNATION) });
             let contacts = self.sample.state.members.keys().map(contact).collect();
-            self.handle(Event::Look(MembershipView { has_quorum: true, contacts, ..MembershipView::default() }));
+            self.handle(Event::Poll(MembershipView { has_quorum: true, contacts, ..MembershipView::default() }));
         }
     }
 
@@ -49,8 +49,8 @@ impl Cluster {
         self.leader.handle((self.now, Timestamp(0)), &Arc::new(self.sample.state.clone()), event, &mut actions);
         for action in actions {
             match action {
-                Action::Demand { node, demand } => self.on_request(node, demand),
-                Action::Insist(entry) => self.commit(&entry),
+                Action::Request { node, request } => self.on_request(node, request),
+                Action::ProposeUntilCommitted(entry) => self.commit(&entry),
                 Action::Inquire(node, asked) => {
                     let own = self.in_flight.iter().filter(|(other, _)| *other == node);
                     let in_flight = own.map(|(_, key)| InFlight { key: key.clone(), age: Duration::ZERO }).collect();
@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     fn on_request(&mut self, node: String, request: NodeRequest) {
-        let NodeOperation::Call { call, terms, .. } = request.wish else { panic!("no role changes: {request:?}") };
+        let NodeOperation::Call { call, terms, .. } = request.operation else { panic!("no role changes: {request:?}") };
         let (service, operation, interval) = (call.service, call.operation, call.interval);
         if interval.is_zero() {
             let description = format!("{operation} {service} on {node}");

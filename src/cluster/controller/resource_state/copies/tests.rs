@@ -83,8 +83,8 @@ impl Fixture {
             }
             let volumes = [(0, VolumeStatus { has_disk: true, ..VolumeStatus::default() })].into();
             let facts = ReplicaStatus { is_serving: self.is_primary(), peer: Some("b".into()), volumes };
-            self.handle(Event::Word(ReplicaEvent::Facts { resource: "data".into(), facts }));
-            self.handle(Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }));
+            self.handle(Event::Replica(ReplicaEvent::Facts { resource: "data".into(), facts }));
+            self.handle(Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() }));
             assert!(self.controller.next_deadline() > self.now);
         }
     }
@@ -99,14 +99,14 @@ impl Fixture {
                 Action::Renew(renewal) => {
                     self.handle(Event::Renewed(RenewalReply { nonce: renewal.nonce, grants: renewal.grants }));
                 }
-                Action::Propose(entry) | Action::Insist(entry) => {
+                Action::Propose(entry) | Action::ProposeUntilCommitted(entry) => {
                     _ = self.sample.apply(&entry);
                     self.handle(Event::Written(&entry));
                 }
                 Action::Order { ticket, order, .. } => {
                     match order {
                         Order::Serve => self.report().primary_epoch = self.view.as_ref().unwrap().handshake.epoch,
-                        Order::StepDown | Order::Abdicate => {
+                        Order::StepDown | Order::RevokeTenure => {
                             self.report.iter_mut().for_each(|it| it.primary_epoch = None)
                         }
                         _ => {}
@@ -126,7 +126,7 @@ fn granted_replica_is_promoted_with_a_view_and_without_two_copy_orders() {
     let view = fixture.view.clone().unwrap();
     assert!(fixture.is_primary() && view.has_minimum && !view.lacks_quorum && !view.is_forced, "{view:?}");
     assert_eq!((view.holder.as_deref(), view.generations.number, view.required.len()), (Some("a"), 1, 3));
-    let is_two_copy = |order: &Order| matches!(order, Order::Standing(_) | Order::Acquaint(_) | Order::Advance(_));
+    let is_two_copy = |order: &Order| matches!(order, Order::SetInSync(_) | Order::SetHandshake(_) | Order::Advance(_));
     assert!(!fixture.orders.iter().any(is_two_copy), "{:?}", fixture.orders);
     fixture.advance(SECOND);
     assert_eq!(fixture.view, Some(view), "an unchanged view keeps its number");

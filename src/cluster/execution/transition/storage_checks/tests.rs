@@ -94,9 +94,9 @@ impl Primary {
         let mut actions = Vec::new();
         transition.handle(self.now(), Event::Tick, &mut actions);
         while !actions.is_empty() {
-            let Action::Demand { node, demand } = actions.remove(0) else { continue };
+            let Action::Request { node, request } = actions.remove(0) else { continue };
             if node == "a" {
-                for report in self.drive(node::Event::Demand(demand), &mut calls) {
+                for report in self.drive(node::Event::Request(request), &mut calls) {
                     transition.handle(self.now(), Event::Report(&report), &mut actions);
                     transition.check();
                 }

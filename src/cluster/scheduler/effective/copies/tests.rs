@@ -109,7 +109,7 @@ fn change_of_site_overrides_a_preference_and_never_leaves_the_volume_without_a_p
         sample.change_set(|set| set.site = 1);
         sample.count_copy("c").unwrap();
         let plan = sample.plan();
-        let promoted = plan.fates.iter().filter(|it| it.after.role == crate::configuration::Role::Promoted);
+        let promoted = plan.placements.iter().filter(|it| it.after.role == crate::configuration::Role::Promoted);
         assert_eq!(promoted.flat_map(|it| &it.after.nodes).collect::<Vec<_>>(), [expected], "{constraints}");
     }
 }

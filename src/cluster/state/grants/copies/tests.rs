@@ -96,7 +96,7 @@ fn takeover_keeps_the_in_sync_set_and_the_base_and_begins_a_generation() {
     assert_eq!(sample.copies().generations(sample.record()).current(0).0, Sample::BASE + 4);
     assert_eq!(sample.record().generations[&0], GenerationChain { current: Sample::BASE, parents: Vec::new() });
     let (grantee, after) = (sample.grantee("c"), sample.record().epoch);
-    let unchecked = GrantEntry::Grant { grantee, after, generations: BTreeMap::new(), judged: None };
+    let unchecked = GrantEntry::Grant { grantee, after, generations: BTreeMap::new(), expiry_checked_by: None };
     assert_eq!(sample.apply_grant(unchecked), refused(GrantRefusal::Judgement));
 }
 
@@ -123,7 +123,7 @@ fn unfit_holder_is_not_granted_again_until_it_is_counted() {
 #[test]
 fn drop_begins_a_generation_voids_a_count_and_keeps_the_last_copy() {
     let mut sample = held_by_a("a b c", 2, "a b");
-    let count = GrantEntry::Count { claim: sample.claim(), replica: sample.grantee("c") };
+    let count = GrantEntry::AddInSync { claim: sample.claim(), replica: sample.grantee("c") };
     sample.drop_copy("c").unwrap();
     assert!(matches!(sample.apply_grant(count), Err(Refusal::Grant(GrantRefusal::Version { .. }))));
     sample.drop_copy("a").unwrap();
@@ -135,7 +135,7 @@ fn drop_begins_a_generation_voids_a_count_and_keeps_the_last_copy() {
 fn entries_of_the_two_copy_rules_are_refused() {
     let mut sample = held_by_a("a b c", 2, "a b c");
     let claim = sample.claim();
-    for entry in [GrantEntry::Bumped { claim }, GrantEntry::Adopt { claim, generations: [(0, 8)].into() }] {
+    for entry in [GrantEntry::GenerationStored { claim }, GrantEntry::Adopt { claim, generations: [(0, 8)].into() }] {
         assert_eq!(sample.apply_grant(entry), refused(GrantRefusal::Nothing));
     }
 }
@@ -269,7 +269,7 @@ fn stored_entries_apply_and_give_the_stored_record() {
         (ClusterState::default(), LeaderId::default(), Incarnation { counter: 1, random: 1 });
     carrier("#catalog", &fixture["transaction"]).apply_to(&mut state, by).unwrap().unwrap();
     let grantee = Grantee { node: "alpha".into(), incarnation };
-    let grant = GrantEntry::Grant { grantee, after: 1, generations: BTreeMap::new(), judged: None };
+    let grant = GrantEntry::Grant { grantee, after: 1, generations: BTreeMap::new(), expiry_checked_by: None };
     state.grants.apply(by, "data", &grant, state.level, |_| Some(incarnation)).unwrap();
     for entry in fixture["entries"].as_array().unwrap() {
         carrier("#copies", entry).apply_to(&mut state, by).unwrap().unwrap();

@@ -27,7 +27,7 @@ impl Fixture {
         let mut fixture = Self { ledger: GrantLedger::default(), incarnations: incarnations.into(), next: 100 };
         let force = fixture.force("a", &[], None);
         fixture.apply(force).unwrap();
-        let entry = GrantEntry::Bumped { claim: fixture.claim() };
+        let entry = GrantEntry::GenerationStored { claim: fixture.claim() };
         fixture.apply(entry).unwrap();
         let entry = fixture.count("b");
         fixture.apply(entry).unwrap();
@@ -66,7 +66,7 @@ impl Fixture {
 
     fn grant(&mut self, node: &str, expiry_checked_by: Option<LeaderId>) -> GrantEntry {
         let (grantee, after, generations) = (self.grantee(node), self.record().epoch, self.generations());
-        GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by }
+        GrantEntry::Grant { grantee, after, generations, expiry_checked_by }
     }
 
     fn force(&mut self, node: &str, lost: &[&str], expiry_checked_by: Option<LeaderId>) -> GrantEntry {
@@ -77,7 +77,7 @@ impl Fixture {
             version,
             found: BTreeMap::from([(0, 50)]),
             generations,
-            judged: expiry_checked_by,
+            expiry_checked_by,
         }
     }
 
@@ -86,7 +86,7 @@ impl Fixture {
     }
 
     fn count(&self, node: &str) -> GrantEntry {
-        GrantEntry::Count { claim: self.claim(), replica: self.grantee(node) }
+        GrantEntry::AddInSync { claim: self.claim(), replica: self.grantee(node) }
     }
 
     fn in_sync(&self) -> BTreeSet<String> {
@@ -218,10 +218,10 @@ fn parents_are_kept_until_the_new_generation_is_durable() {
     fixture.apply(grant).unwrap();
     assert_eq!(fixture.record().generations[&0].parents, [second, first], "a lone replica needs no new generation");
     let claim = fixture.claim();
-    fixture.apply(GrantEntry::Bumped { claim }).unwrap();
+    fixture.apply(GrantEntry::GenerationStored { claim }).unwrap();
     assert!(fixture.record().generations[&0].parents.is_empty());
     let claim = fixture.claim();
-    assert_eq!(fixture.apply(GrantEntry::Bumped { claim }), Err(GrantRefusal::Nothing));
+    assert_eq!(fixture.apply(GrantEntry::GenerationStored { claim }), Err(GrantRefusal::Nothing));
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn forced_grant_accepts_any_generation_until_the_new_one_is_durable() {
     assert!(fixture.record().fits(&other), "the operator's override applies to the replica, whatever its generation");
     assert!(!fixture.record().fits(&BTreeMap::new()), "the replica must have all volumes");
     let claim = fixture.claim();
-    fixture.apply(GrantEntry::Bumped { claim }).unwrap();
+    fixture.apply(GrantEntry::GenerationStored { claim }).unwrap();
     assert!(!fixture.record().fits(&other));
 }
 

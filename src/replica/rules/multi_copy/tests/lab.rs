@@ -297,9 +297,9 @@ impl Lab {
         self.view.generations.number += 1;
         self.publish();
         if let Some(former) = former {
-            self.begin_command(former, Command::Abdicate);
+            self.begin_command(former, Command::RevokeTenure);
         }
-        self.command(node, Command::Part { keeps_secondary: true }).unwrap();
+        self.command(node, Command::ClosePreviousHolder { keeps_secondary: true }).unwrap();
         self.command(node, Command::Primary { force: false }).unwrap();
         let lease_end = self.now + Duration::from_secs(3600);
         self.handle(

@@ -392,7 +392,7 @@ fn run_with_faults(hosts: &str, seed: u8) {
         if fault == 3 || fault == 4 || lab.nodes[holder].report.has_lost_source {
             let next = candidates[lab.random_below(candidates.len())];
             if lab.view.holder.is_some() && next == holder {
-                lab.command(holder, Command::Abdicate).unwrap();
+                lab.command(holder, Command::RevokeTenure).unwrap();
             }
             lab.promote(next);
         }
@@ -402,7 +402,7 @@ fn run_with_faults(hosts: &str, seed: u8) {
         }
     }
     let holder = lab.holder();
-    lab.command(holder, Command::Abdicate).unwrap();
+    lab.command(holder, Command::RevokeTenure).unwrap();
     lab.promote(holder);
     lab.await_synchronized();
 }

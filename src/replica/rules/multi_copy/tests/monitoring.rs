@@ -39,7 +39,7 @@ fn lag_of_a_former_primary_begins_at_the_end_of_its_lease() {
         assert_eq!(lab.copy_status(0).copies[0].lag_ms, Some(0));
         lab.run_for(10 * SECOND);
         assert!(lab.copy_status(0).copies[0].lag_ms >= Some(9000), "another node may serve by now");
-        lab.command(0, Command::Abdicate).unwrap();
+        lab.command(0, Command::RevokeTenure).unwrap();
         lab.run_until("it is demoted", |lab| lab.nodes[0].resource.role() == Role::Secondary);
         assert!(lab.copy_status(0).copies[0].lag_ms >= Some(9000));
     }
