@@ -21,6 +21,7 @@ pub use shimai_manager as manager;
 pub use shimai_metadata as metadata;
 pub use shimai_model as model;
 pub use shimai_nbd as nbd;
+pub use shimai_pacemaker as pacemaker;
 pub use shimai_replica as replica;
 pub use shimai_watch as watch;
 pub use shimai_wire as wire;

@@ -7,6 +7,7 @@ use shimai::cluster::commands;
 use shimai::cluster::commands::policy::Preferences;
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::status::Status;
+use shimai::pacemaker::foreign;
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
@@ -20,13 +21,13 @@ fuzz_target!(|input: &[u8]| {
     if let Some(change) = Preferences::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
         assert_eq!(commands::check(&change.configuration), Ok(()), "a change made by a policy must be valid");
     }
-    let mut importer = commands::foreign::Importer::default();
+    let mut importer = foreign::Importer::default();
     importer.read("file", &text);
     let _ = importer.finish();
-    if let Ok(mut change) = commands::foreign::import_typed(&nodes, &text, false) {
-        let mut setup = commands::foreign::DrbdSetup::default();
+    if let Ok(mut change) = foreign::import_typed(&nodes, &text, false) {
+        let mut setup = foreign::DrbdSetup::default();
         setup.devices.insert("/dev/drbd0".into(), "data/0".into());
-        let _ = commands::foreign::adapt(&nodes, &mut change, &setup, false);
+        let _ = foreign::adapt(&nodes, &mut change, &setup, false);
         assert_eq!(commands::check(&change.configuration), Ok(()), "an adapted change must be valid");
     }
     if let Ok(change) = commands::import(&nodes, &text, false) {

@@ -1,7 +1,7 @@
 //! `shimai import`: converts the configuration files of other tools. It changes nothing that is running, and without
 //! `--partial` writes nothing if a part cannot be converted.
 //!
-//! The formats are interpreted in `config` and `cluster::commands::foreign`.
+//! The formats are interpreted in `config` and `pacemaker::foreign`.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Args;
 use shimai_cluster::agents::metadata::AgentMetadata;
-use shimai_cluster::commands::foreign::Importer;
 use shimai_config::{Config, MemoryFiles, lint_foreign};
 use shimai_io::files;
 use shimai_manager::agents::AgentHost;
 use shimai_model::encoding::decode;
+use shimai_pacemaker::foreign::Importer;
 
 use super::arguments::Common;
 use super::configuration::{load, node, supported_limits};

@@ -10,7 +10,6 @@
 //! Each top-level folder is a layer that imports only from those below it. `ARCHITECTURE.md` gives their order.
 
 pub mod address;
-pub mod agent_tools;
 pub mod agents;
 pub mod catalog;
 pub mod cib;

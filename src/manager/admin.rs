@@ -27,7 +27,6 @@ use shimai_cluster::catalog::Edit;
 use shimai_cluster::catalog::promises::{Consent, ReviewOptions, Verdict};
 use shimai_cluster::commands;
 use shimai_cluster::commands::catalogue;
-use shimai_cluster::commands::foreign::{self, TypedFileError};
 use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{AdminOperation, ClusterCommand, CommandClass, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
@@ -42,6 +41,7 @@ use shimai_model::Error;
 use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
+use shimai_pacemaker::foreign::{self, TypedFileError};
 
 /// The maximum number of attempts to apply a command against concurrent changes.
 const ATTEMPTS_MAX: u32 = 10;
@@ -115,7 +115,7 @@ impl Manager {
         let with_orphans = with_orphans_for(&state, command);
         let known = with_orphans.as_ref().unwrap_or(&written);
         let (parsed, is_skipped) =
-            foreign::interpret_typed(known, &Default::default(), command).map_err(|error| command.explain(error))?;
+            foreign::interpret_typed(known, &Default::default(), command).map_err(|error| error.explain(command))?;
         let is_rollback = matches!(parsed, ParsedCommand::Admin(AdminOperation::Rollback { .. }));
         let is_file = matches!(parsed, ParsedCommand::Admin(AdminOperation::Load { .. }));
         let mut change = match parsed {

@@ -9,9 +9,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Poll;
 
 use crate::Boxed;
-use shimai_cluster::agent_tools::ToolReply;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
+use shimai_pacemaker::agent_tools::ToolReply;
 
 thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };

@@ -11,7 +11,7 @@ use super::status::now;
 use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::Verdict;
 use shimai_cluster::commands::service_control;
-use shimai_cluster::commands::{self, AdminOperation, ClusterCommand, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{AdminOperation, ClusterCommand, ConfigurationChange, ParsedCommand};
 use shimai_cluster::grants::quorum::VoterSet;
 use shimai_cluster::report::forecast::{self, LossRisk, PlannedChange};
 use shimai_cluster::scheduler::effective;
@@ -20,6 +20,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 use shimai_model::warning;
+use shimai_pacemaker::foreign;
 
 /// How long the risks of an unchanged state are reused. Rules and failure timeouts depend on the time.
 const REUSE_TIME: Duration = Duration::from_secs(30);
@@ -61,7 +62,7 @@ impl Manager {
     pub fn preview(&self, command: &ClusterCommand) -> Vec<String> {
         let state = self.consensus().latest();
         let written = effective::written(&state);
-        let changed = match commands::foreign::interpret_typed(&written, &Default::default(), command).map(|it| it.0) {
+        let changed = match foreign::interpret_typed(&written, &Default::default(), command).map(|it| it.0) {
             Ok(ParsedCommand::Edit(change)) => Some(change.configuration),
             Ok(ParsedCommand::Admin(AdminOperation::Rollback { to })) => {
                 state.revisions.iter().find(|it| it.number == to).map(|it| it.configuration.clone())

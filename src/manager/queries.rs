@@ -16,6 +16,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
+use shimai_pacemaker::foreign;
 
 /// The form of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +42,8 @@ impl Manager {
         crate::panics::request(async move {
             let state = self.consensus.latest();
             let written = with_orphans_for(&state, command).unwrap_or_else(|| effective::written(&state));
-            let parsed = commands::foreign::interpret_typed(&written, &Default::default(), command);
-            let mut output = match parsed.map_err(|error| command.explain(error))?.0 {
+            let parsed = foreign::interpret_typed(&written, &Default::default(), command);
+            let mut output = match parsed.map_err(|error| error.explain(command))?.0 {
                 ParsedCommand::Edit(_) => None,
                 ParsedCommand::Show(_) => commands::query_json(&written, command),
                 ParsedCommand::Admin(AdminOperation::ShowTimeouts) => return Ok(Some(self.timeouts_json())),

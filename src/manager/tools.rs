@@ -2,7 +2,7 @@
 //!
 //! Agents repeat the same writes at every monitor, so a write that changes nothing is not logged.
 //!
-//! Not here: the tools' command lines (`cluster::agent_tools`), and the transport to the manager (`cli`, `daemon`).
+//! Not here: the tools' command lines (`pacemaker::agent_tools`), and the transport to the manager (`cli`, `daemon`).
 
 use std::sync::Arc;
 
@@ -10,7 +10,6 @@ use super::Manager;
 use super::admin::Progress;
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::agent_tools::{AttributeScope, ClusterView, MemberInfo, ToolReply, ToolRequest};
 use shimai_cluster::commands;
 use shimai_cluster::configuration::{Configuration, Role};
 use shimai_cluster::scheduler::effective;
@@ -18,6 +17,7 @@ use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{Entry, MemberKind};
 use shimai_io::watched::Watched;
 use shimai_model::Error;
+use shimai_pacemaker::agent_tools::{AttributeScope, ClusterView, MemberInfo, ToolReply, ToolRequest};
 
 impl Manager {
     /// Executes a tool's request, and returns the reply.

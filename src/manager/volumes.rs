@@ -11,7 +11,6 @@ use super::member::message::{self, ROLLOUT};
 use super::status::has_recent_contact;
 use shimai_cluster::agents::{AgentClass, Native};
 use shimai_cluster::commands::ConfigurationChange;
-use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::execution::{NodeOperation, NodeRequest};
 use shimai_cluster::scheduler::effective;
@@ -22,6 +21,7 @@ use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::clock;
 use shimai_model::Error;
+use shimai_pacemaker::foreign::DrbdSetup;
 
 /// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.
 /// A daemon that does not know it refuses the call.

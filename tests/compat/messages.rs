@@ -4,7 +4,6 @@
 //! and rollouts.
 
 use serde_json::{Value, json};
-use shimai::cluster::agent_tools as tools;
 use shimai::cluster::catalog;
 use shimai::cluster::commands::catalogue;
 use shimai::cluster::controller;
@@ -17,6 +16,7 @@ use shimai::cluster::state::storage;
 use shimai::cluster::state::stored::StoredEntry;
 use shimai::control::{self, checkpoint, split_brain};
 use shimai::manager::{agents, consensus};
+use shimai::pacemaker::agent_tools as tools;
 use shimai_backup as backup;
 
 use crate::samples::{assert_samples_survive, first_loss, golden};

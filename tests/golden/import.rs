@@ -2,6 +2,7 @@
 
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::{cib, commands};
+use shimai::pacemaker::foreign;
 use std::fs;
 use std::process::Command;
 
@@ -155,7 +156,7 @@ fn import_result_loads_with_any_one_word_removed() {
         let text = fs::read_to_string(format!("{GUIDES}/{file}")).unwrap();
         let parts: Vec<&str> = text.split_inclusive([' ', '\n']).collect();
         for place in (0..parts.len()).filter(|place| parts[*place] != " ") {
-            let mut importer = commands::foreign::Importer::default();
+            let mut importer = foreign::Importer::default();
             importer.read(file, &(parts[..place].concat() + &parts[place + 1..].concat()));
             loaded(&importer.finish().text);
         }

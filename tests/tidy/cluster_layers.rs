@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["scheduler"],
     &["cib", "grants"],
     &["commands"],
-    &["agent_tools", "catalog"],
+    &["catalog"],
     &["execution", "reconciler"],
     &["controller"],
     &["report"],

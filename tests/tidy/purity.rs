@@ -20,6 +20,7 @@ const PURE: &[&str] = &[
     "nbd",
     "cluster",
     "orders",
+    "pacemaker",
     "watch",
 ];
 

@@ -10,7 +10,7 @@ const EXCEPTIONS: &[&str] = &[
     // A handler that release 0.2.0 has stored in definitions.
     "src/daemon/host/config_files.rs",
     // The commands and the output of other programs.
-    "src/cluster/commands/foreign/",
+    "src/pacemaker/foreign/",
     "csi/src/node/expand.rs",
 ];
 

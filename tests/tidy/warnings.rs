@@ -10,7 +10,7 @@ const EXCEPTIONS: &[&str] = &[
     // These only report a state, or convert a file.
     "src/cli/import.rs",
     "src/cli/status_summary.rs",
-    "src/cluster/commands/foreign/mod.rs",
+    "src/pacemaker/foreign/mod.rs",
     "src/cluster/commands/implied.rs",
     "src/cluster/report/health/mod.rs",
     "src/cluster/report/isolation.rs",

@@ -25,9 +25,9 @@ const EXCLUDED_MODULES: &[&str] = &[
     "cli/language",
     // These reproduce the output of other programs.
     "cli/tools",
-    "cluster/agent_tools",
     "control/status",
     "metadata/dump/write",
+    "pacemaker/agent_tools",
     // These hold command lines.
     "cli/foreign_commands/equivalents",
     "cli/foreign_commands/spellings",

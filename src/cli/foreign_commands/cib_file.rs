@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use shimai_api::ErrorKind;
 use shimai_cluster::commands::DRY_RUN;
-use shimai_cluster::commands::foreign::edit_cib;
 use shimai_io::files;
 use shimai_model::encoding::decode;
 use shimai_model::shell;
+use shimai_pacemaker::foreign::edit_cib;
 
 use crate::arguments::Common;
 use crate::client::run_manager_command;

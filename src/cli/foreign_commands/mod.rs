@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use clap::Args;
 use shimai_api::ErrorKind;
 use shimai_cluster::commands::DRY_RUN;
-use shimai_cluster::commands::foreign::split_statement;
+use shimai_pacemaker::foreign::split_statement;
 
 use super::arguments::{Arguments, Common};
 use super::dispatch::{EXIT_USAGE, exit_code, run_with_exit_code, try_parse_arguments};

@@ -15,7 +15,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use shimai_cluster::agent_tools;
+use shimai_pacemaker::agent_tools;
 
 use super::arguments::{Arguments, Command};
 use super::dispatch::try_parse_arguments;

@@ -5,6 +5,22 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+/// Agents that only Pacemaker provides. They are recognized where they are not installed.
+pub const PACEMAKER_AGENTS: [&str; 12] = [
+    "ClusterMon",
+    "HealthCPU",
+    "HealthIOWait",
+    "HealthSMART",
+    "SysInfo",
+    "SystemHealth",
+    "attribute",
+    "controld",
+    "ifspeed",
+    "o2cb",
+    "ping",
+    "remote",
+];
+
 /// The name of a resource agent or fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AgentName {

@@ -13,14 +13,14 @@ use crate::fencing::device::PROVIDES;
 const SKIPPED_MAX: usize = 200;
 
 /// A `<configuration>` in the form that a running cluster can take.
-pub(crate) struct CibSource {
-    pub(crate) element: Element,
-    pub(crate) warnings: Vec<Warning>,
+pub struct CibSource {
+    pub element: Element,
+    pub warnings: Vec<Warning>,
 }
 
 impl CibSource {
     /// Prepares a `<cib>`, or a `<configuration>` alone.
-    pub(crate) fn parse(text: &str) -> Result<Self, CibError> {
+    pub fn parse(text: &str) -> Result<Self, CibError> {
         let root = Element::parse(text)?;
         let section = if root.name == "configuration" { Some(&root) } else { root.child("configuration") };
         let mut warnings = Vec::new();
@@ -37,14 +37,14 @@ impl CibSource {
     }
 
     /// Reads the configuration, and keeps its templates.
-    pub(crate) fn read(&self) -> Result<Configuration, CibError> {
+    pub fn read(&self) -> Result<Configuration, CibError> {
         let mut configuration = read_expanded(&self.element)?;
         templates::restore_templates(&self.element, &mut configuration)?;
         Ok(configuration)
     }
 
     /// Removes each option, constraint or resource that a running cluster does not support, and returns the reasons.
-    pub(crate) fn remove_unsupported(&mut self) -> Vec<CibError> {
+    pub fn remove_unsupported(&mut self) -> Vec<CibError> {
         let mut errors = Vec::new();
         self.element.visit(&mut |element| remove_simulation_only(element, &mut errors));
         // An error names a line, which may hold many elements. Number the elements instead while searching.

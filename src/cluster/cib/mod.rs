@@ -15,21 +15,22 @@ mod conditions;
 mod configuration;
 mod constraints;
 mod history;
-pub(crate) mod import;
+pub mod import;
 mod legacy;
 mod lenient;
 mod references;
-pub(crate) mod renamed;
+pub mod renamed;
 pub(super) mod rules;
 mod shorthands;
 mod simulation;
 mod status;
 mod templates;
 mod warning;
-pub(crate) mod write;
+pub mod write;
 mod xml;
-pub(crate) mod xml_builder;
+pub mod xml_builder;
 
+pub use warning::Warning;
 pub use write::write;
 
 use super::configuration::{Configuration, Service, ServiceKind};
@@ -38,7 +39,6 @@ use crate::configuration::tree::all;
 use crate::xml::{Element, XmlError};
 use simulation::SimulationFeatures;
 use thiserror::Error;
-use warning::Warning;
 
 /// The parsed contents of a CIB.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ const PROPERTIES: [(&str, &str); 8] = [
 ];
 
 /// Returns the old name of a renamed cluster option.
-pub(crate) fn old_name(name: &str) -> Option<&'static str> {
+pub fn old_name(name: &str) -> Option<&'static str> {
     PROPERTIES.iter().find(|(new, _)| *new == name).map(|(_, old)| *old)
 }
 

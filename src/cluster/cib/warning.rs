@@ -4,7 +4,7 @@ use thiserror::Error;
 
 /// A part of a CIB that has no effect, or not the effect that its text suggests.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub(crate) enum Warning {
+pub enum Warning {
     #[error("line {line}: ignoring the option {name}, which Pacemaker's scheduler does not use here")]
     UnknownOption { line: usize, name: String },
     #[error("line {line}: ignoring {name}={value:?}, because the value is not valid")]

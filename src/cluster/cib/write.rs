@@ -36,7 +36,7 @@ pub fn write(configuration: &Configuration) -> String {
 }
 
 /// The root element with the configuration section. The caller adds the status section.
-pub(crate) fn document(configuration: &Configuration, epoch: u64) -> XmlBuilder {
+pub fn document(configuration: &Configuration, epoch: u64) -> XmlBuilder {
     let configuration = with_templates(compile(configuration), configuration);
     // Pacemaker ignores the properties that only shimai has.
     let properties = options::pairs(PROPERTIES, &configuration);
@@ -95,7 +95,7 @@ fn identifier(text: &str) -> String {
 }
 
 /// Builds a set of `<nvpair>` options, or `None` if there are no pairs.
-pub(crate) fn set(
+pub fn set(
     element: &'static str,
     id: &str,
     pairs: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
@@ -206,7 +206,7 @@ fn primitive(id: &str, primitive: &Primitive, configuration: &Configuration) -> 
 }
 
 /// Adds the attributes `class`, `provider` and `type`.
-pub(crate) fn with_agent(tag: XmlBuilder, agent: &str) -> XmlBuilder {
+pub fn with_agent(tag: XmlBuilder, agent: &str) -> XmlBuilder {
     let Some((class, rest)) = agent.split_once(':') else {
         return tag.with("class", "ocf").with("provider", BUILT_IN_PROVIDER).with("type", agent);
     };

@@ -5,40 +5,40 @@
 use std::fmt;
 
 /// An element with its attributes and children. `Display` writes it.
-pub(crate) struct XmlBuilder {
+pub struct XmlBuilder {
     pub(super) name: &'static str,
     pub(super) attributes: Vec<(&'static str, String)>,
     pub(super) children: Vec<XmlBuilder>,
 }
 
 impl XmlBuilder {
-    pub(crate) fn new(name: &'static str) -> Self {
+    pub fn new(name: &'static str) -> Self {
         Self { name, attributes: Vec::new(), children: Vec::new() }
     }
 
-    pub(crate) fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
+    pub fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.attributes.push((name, value.into()));
         self
     }
 
-    pub(crate) fn with_flag(self, name: &'static str, value: bool) -> Self {
+    pub fn with_flag(self, name: &'static str, value: bool) -> Self {
         self.with(name, value.to_string())
     }
 
-    pub(crate) fn with_optional(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
+    pub fn with_optional(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
         match value {
             Some(value) => self.with(name, value),
             None => self,
         }
     }
 
-    pub(crate) fn with_children(mut self, children: impl IntoIterator<Item = XmlBuilder>) -> Self {
+    pub fn with_children(mut self, children: impl IntoIterator<Item = XmlBuilder>) -> Self {
         self.children.extend(children);
         self
     }
 
     /// `None` for an element without children.
-    pub(crate) fn unless_empty(self) -> Option<Self> {
+    pub fn unless_empty(self) -> Option<Self> {
         Some(self).filter(|tag| !tag.children.is_empty())
     }
 

@@ -8,9 +8,9 @@ use crate::configuration::option_value::OptionValue;
 
 /// An argument and its index in the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Argument<'a> {
-    pub(super) index: usize,
-    pub(super) text: &'a str,
+pub struct Argument<'a> {
+    pub index: usize,
+    pub text: &'a str,
 }
 
 /// A `NAME=VALUE` argument of a command.
@@ -24,7 +24,7 @@ pub(super) struct Pair<'a> {
 
 /// The arguments of a command that have not been consumed yet.
 #[derive(Clone, Debug)]
-pub(super) struct ArgumentCursor<'a> {
+pub struct ArgumentCursor<'a> {
     arguments: Vec<Argument<'a>>,
     /// The index to report for a missing last argument.
     expect_end: usize,
@@ -93,7 +93,7 @@ impl Pair<'_> {
 
 impl<'a> ArgumentCursor<'a> {
     /// A cursor over the arguments after the first `skipped`.
-    pub(super) fn new(arguments: &'a [String], skipped: usize, usage: String) -> Self {
+    pub fn new(arguments: &'a [String], skipped: usize, usage: String) -> Self {
         let all = arguments.iter().enumerate().map(|(at, text)| Argument { index: at, text });
         Self { arguments: all.skip(skipped).collect(), expect_end: arguments.len(), usage, held_flags: Vec::new() }
     }

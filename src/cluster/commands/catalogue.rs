@@ -131,7 +131,7 @@ impl Description {
     }
 
     /// Returns the reasons why the agent does not accept the resource `id`.
-    pub(crate) fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
+    pub fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
         let Primitive { agent, parameters, .. } = primitive;
         let unknown = |known: &[&str]| {
             let unknown_names = parameters.keys().filter(|name| !known.contains(&name.as_str()));

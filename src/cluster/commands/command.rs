@@ -7,7 +7,6 @@ use super::catalogue::AgentCatalogue;
 use super::conditional::{IF_EXISTS, IF_NOT_EXISTS};
 use super::draft::Draft;
 use super::error::CommandError;
-use super::foreign::TypedError;
 use super::spec::{CommandClass, CommandSpec};
 use super::table::find_command;
 use super::{AdminOperation, HandlerOutcome, MembershipCommand, ParsedCommand, into_parsed, wait};
@@ -121,10 +120,9 @@ impl ClusterCommand {
     }
 
     /// Converts an error in the words of this command. A command without a row gets the help of its group as advice.
-    pub fn explain(&self, error: impl Into<TypedError>) -> Error {
-        let error = error.into();
-        let known_words = match (&error, &self.row) {
-            (TypedError::Command(cause), Err(lookup)) if cause == lookup => cause.place(),
+    pub fn explain(&self, error: CommandError) -> Error {
+        let known_words = match &self.row {
+            Err(lookup) if *lookup == error => error.place(),
             _ => None,
         };
         let Some(count) = known_words else { return error.into() };
@@ -132,7 +130,7 @@ impl ClusterCommand {
         Error::from(error).next(Vec::from_iter(group.chain(["--help"])).join(" "))
     }
 
-    pub(super) fn run(&self, draft: &mut Draft) -> Result<HandlerOutcome, CommandError> {
+    pub fn run(&self, draft: &mut Draft) -> Result<HandlerOutcome, CommandError> {
         let (spec, count) = self.row.clone()?;
         let mut cursor = ArgumentCursor::new(&self.words, count, spec.usage());
         if self.flags.is_dry_run {

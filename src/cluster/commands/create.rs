@@ -9,9 +9,9 @@ use super::catalogue::Description;
 use super::constraint::{colocation_name, constrained_service, order_name};
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::foreign::has_pacemaker_provider;
 use super::set_option::set_meta;
 use crate::agents::metadata::AdvisedOperation;
+use crate::agents::name::PACEMAKER_AGENTS;
 use crate::agents::{AgentName, Native};
 use crate::configuration::option_value::OptionValue;
 use crate::configuration::options::{KILL_LEFTOVERS, OPERATIONS, START_DELAY, TIMEOUT_RETRIES};
@@ -46,14 +46,14 @@ pub(super) fn default_timeout(configuration: &Configuration) -> Duration {
 
 /// The default operation timeouts for one agent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Timeouts {
+pub struct Timeouts {
     default: Duration,
     advice: Vec<AdvisedOperation>,
 }
 
 impl Timeouts {
     /// Uses the agent's advised timeouts, unless the operator has set a default timeout for all operations.
-    pub(super) fn new(draft: &Draft, agent: &str) -> Self {
+    pub fn new(draft: &Draft, agent: &str) -> Self {
         let advice = match (draft.catalogue.get(agent), draft.configuration.operation_defaults.timeout) {
             (Some(Description::Agent(metadata)), None) => metadata.operations.clone(),
             _ => Vec::new(),
@@ -238,6 +238,12 @@ pub(super) fn agent(argument: Argument<'_>) -> Result<String, CommandError> {
     }
 }
 
+/// Whether only Pacemaker provides an agent of this type, so that its short name means `ocf:pacemaker`.
+fn has_pacemaker_provider(kind: &str) -> bool {
+    // `ocf:heartbeat` has this one too.
+    kind != "SysInfo" && PACEMAKER_AGENTS.contains(&kind)
+}
+
 /// Whether the operations include a recurring monitor.
 pub(super) fn has_monitor(operations: &[Operation]) -> bool {
     operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
@@ -350,7 +356,7 @@ impl ResourceBody {
 }
 
 /// Parses one or more operations, each `ACTION [NAME=VALUE]...`.
-pub(super) fn operations(cursor: &mut ArgumentCursor<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, CommandError> {
+pub fn operations(cursor: &mut ArgumentCursor<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, CommandError> {
     let mut found = Vec::new();
     loop {
         let name = cursor.next("an operation")?;

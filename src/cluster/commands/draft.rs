@@ -14,18 +14,18 @@ use crate::state::history::Report;
 
 /// The working copy of a configuration that commands edit, with the hints and reports that they produce.
 #[derive(Clone, Debug)]
-pub(super) struct Draft {
-    pub(super) configuration: Configuration,
+pub struct Draft {
+    pub configuration: Configuration,
     /// Additional notes for the operator.
-    pub(super) hints: Vec<String>,
+    pub hints: Vec<String>,
     /// Reports that clear recorded state, so that the change takes effect.
-    pub(super) reports: Vec<Report>,
+    pub reports: Vec<Report>,
     /// Resources that are exempt from validation against their agents (`--force`).
-    pub(super) forced: BTreeSet<String>,
+    pub forced: BTreeSet<String>,
     /// The agents' metadata, for their advised timeouts.
-    pub(super) catalogue: AgentCatalogue,
+    pub catalogue: AgentCatalogue,
     /// Whether fence devices may be grouped and cloned, as imported configurations do.
-    pub(super) nests_devices: bool,
+    pub nests_devices: bool,
 }
 
 /// Removes a service from the tree and returns it. Removing a clone's inner service also removes the clone.
@@ -50,7 +50,7 @@ fn detach(services: &mut Vec<Service>, id: &str) -> Option<Service> {
 }
 
 impl Draft {
-    pub(super) fn new(configuration: &Configuration) -> Self {
+    pub fn new(configuration: &Configuration) -> Self {
         Self {
             configuration: configuration.clone(),
             hints: Vec::new(),
@@ -62,7 +62,7 @@ impl Draft {
     }
 
     /// Adds a note for the operator.
-    pub(super) fn hint(&mut self, message: impl Into<String>) {
+    pub fn hint(&mut self, message: impl Into<String>) {
         self.hints.push(message.into());
     }
 
@@ -77,7 +77,7 @@ impl Draft {
     }
 
     /// The service that an argument names.
-    pub(super) fn service(&self, argument: Argument<'_>) -> Result<&Service, CommandError> {
+    pub fn service(&self, argument: Argument<'_>) -> Result<&Service, CommandError> {
         find(&self.configuration.services, argument.text).ok_or_else(|| self.unknown_service_error(argument))
     }
 
@@ -129,7 +129,7 @@ impl Draft {
     }
 
     /// Checks that an argument is a valid, unused name, and returns it.
-    pub(super) fn new_name(&self, argument: Argument<'_>) -> Result<String, CommandError> {
+    pub fn new_name(&self, argument: Argument<'_>) -> Result<String, CommandError> {
         argument.value(
             "a name",
             is_name(argument.text).then_some(()),
@@ -148,7 +148,7 @@ impl Draft {
     }
 
     /// An unused name: `preferred`, with a numeric suffix if necessary.
-    pub(super) fn unused(&self, preferred: &str) -> String {
+    pub fn unused(&self, preferred: &str) -> String {
         unused_name(&self.configuration, preferred)
     }
 
@@ -173,7 +173,7 @@ impl Draft {
     }
 
     /// Gives a service the unused name `to`, also in everything that refers to it.
-    pub(super) fn rename_service(&mut self, from: &str, to: &str) {
+    pub fn rename_service(&mut self, from: &str, to: &str) {
         let configuration = &mut self.configuration;
         let service = find_mut(&mut configuration.services, from).map(|service| &mut service.id);
         let meta_rules = configuration.meta_rules.iter_mut().flat_map(|it| &mut it.service);
@@ -185,7 +185,7 @@ impl Draft {
     }
 
     /// Transfers the constraints and policy of `from` to `to`. Drops constraints between the two.
-    pub(super) fn transfer_references(&mut self, from: &str, to: &str) {
+    pub fn transfer_references(&mut self, from: &str, to: &str) {
         let configuration = &mut self.configuration;
         let is_between = |one: &str, other: &str| (one == from && other == to) || (one == to && other == from);
         configuration.colocations.retain(|it| !is_between(&it.dependent, &it.primary));
@@ -218,7 +218,7 @@ impl Draft {
     }
 
     /// Removes all references to a deleted service, and lists the removed constraints in a hint.
-    pub(super) fn remove_references(&mut self, id: &str) {
+    pub fn remove_references(&mut self, id: &str) {
         let configuration = &mut self.configuration;
         let mut removed: Vec<String> = Vec::new();
         let mut keep = |constraint: &str, mentions: bool| {

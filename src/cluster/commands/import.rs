@@ -82,7 +82,7 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Conf
 }
 
 /// As [`import`]. `run` applies the lines of a text of commands, and returns warnings about them.
-pub(super) fn import_with<E: From<ImportError>>(
+pub fn import_with<E: From<ImportError>>(
     before: &Configuration,
     text: &str,
     replaces: bool,
@@ -200,7 +200,7 @@ fn has_flag(node: &Node, attribute: &str) -> bool {
 }
 
 /// The commands for everything in a CIB except its alerts.
-pub(super) fn commands_of_configuration(source: &CibSource) -> Result<Vec<Vec<String>>, ImportError> {
+pub fn commands_of_configuration(source: &CibSource) -> Result<Vec<Vec<String>>, ImportError> {
     let said = &source.element;
     let configuration = Configuration { options: ClusterOptions::default(), ..source.read()? };
     ensure_expressible(&configuration)?;
@@ -230,7 +230,8 @@ fn ensure_expressible(configuration: &Configuration) -> Result<(), ImportError> 
     first.map_or(Ok(()), |(id, option)| Err(ImportError::Unspeakable { id: id.to_owned(), option }))
 }
 
-pub(super) fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
+/// The commands for one `<alert>` of a CIB, with its recipients.
+pub fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
     let recipients = alert.descendants("recipient");
     let finer = recipients.iter().flat_map(|recipient| &recipient.children);
     if let Some(element) = finer.chain(alert.descendants("attribute")).chain(alert.descendants("rule")).next() {

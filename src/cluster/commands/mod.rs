@@ -7,22 +7,22 @@
 //! One table (`table`) has each command's syntax, description and example; help, messages and the manual come from it.
 //! The syntax is that of `pcs`, including its old spellings.
 //!
-//! Not here: executing operations (`AdminOperation` only describes them), and scheduling (`schedule`).
+//! Not here: executing operations (`AdminOperation` only describes them), scheduling (`schedule`), and the commands of other
+//! cluster managers (`pacemaker::foreign`).
 
 mod admin_operation;
 mod alert;
-mod arguments;
+pub mod arguments;
 pub mod catalogue;
 mod check;
 mod command;
 mod conditional;
 mod constraint;
-mod create;
+pub mod create;
 mod diff;
-mod draft;
+pub mod draft;
 mod error;
 pub(crate) mod fencing_level;
-pub mod foreign;
 mod hazard;
 mod implied;
 mod import;
@@ -41,16 +41,16 @@ mod resource;
 mod resource_set;
 mod rule;
 pub(crate) mod safety;
-mod secrets;
+pub mod secrets;
 mod service;
 pub mod service_control;
 mod set_option;
 mod spec;
-mod table;
+pub mod table;
 mod template;
 mod text;
 mod timeouts;
-mod wait;
+pub mod wait;
 
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use check::{ConfigurationError, check};
@@ -59,7 +59,9 @@ pub use diff::{difference, is_same_configuration};
 pub use error::{CommandError, Inapplicable};
 pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
-pub use import::{ImportError, TEXT_PREFIX, import, maintenance_warnings};
+pub use import::{
+    ImportError, TEXT_PREFIX, commands_of_alert, commands_of_configuration, import, import_with, maintenance_warnings,
+};
 pub use json::query_json;
 pub use listing::node_list;
 pub use membership::MembershipCommand;
@@ -109,7 +111,7 @@ pub struct ConfigurationChange {
 }
 
 /// The result of a command handler.
-enum HandlerOutcome {
+pub enum HandlerOutcome {
     /// The handler changed the draft. Holds a summary of the change.
     Changed(String),
     /// The command has nothing to do. Holds the sentence that says why.
@@ -132,7 +134,7 @@ pub fn read(configuration: &Configuration, arguments: &[String]) -> Result<Parse
 }
 
 /// Checks what a handler has left in the draft. Also returns whether the command was skipped.
-fn into_parsed(
+pub fn into_parsed(
     configuration: &Configuration,
     draft: Draft,
     outcome: HandlerOutcome,
@@ -217,16 +219,16 @@ fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(),
 }
 
 /// The size at which a file is refused without reading all of it, because each line takes longer than the one before.
-struct SizeLimit {
+pub struct SizeLimit {
     constraints_max: usize,
 }
 
 impl SizeLimit {
-    fn of(before: &Configuration) -> Self {
+    pub fn of(before: &Configuration) -> Self {
         Self { constraints_max: CONSTRAINTS_MAX.max(constraint_count(before)) }
     }
 
-    fn check(&self, configuration: &Configuration) -> Result<(), CommandError> {
+    pub fn check(&self, configuration: &Configuration) -> Result<(), CommandError> {
         if configuration.services.len() > 2 * check::SERVICES_MAX {
             check::check_count(configuration, 2 * check::SERVICES_MAX)?;
         }

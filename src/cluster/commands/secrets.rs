@@ -45,10 +45,7 @@ pub fn mask_secret_arguments(arguments: &[String]) -> Vec<String> {
 }
 
 /// Replaces masked values with their originals from the previous configuration, `before`.
-pub(super) fn restore_secrets(
-    configuration: &mut Configuration,
-    before: &Configuration,
-) -> Result<(), ConfigurationError> {
+pub fn restore_secrets(configuration: &mut Configuration, before: &Configuration) -> Result<(), ConfigurationError> {
     for alert in &mut configuration.alerts {
         let earlier = before.alerts.iter().find(|it| it.id == alert.id && it.channel == alert.channel);
         let mask = recipient_mask(alert);

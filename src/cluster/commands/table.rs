@@ -341,7 +341,7 @@ pub const COMMANDS: &[CommandSpec] = commands! {
 };
 
 /// A configuration in which every example of the table works.
-pub(super) const SAMPLE: &str = "\
+pub const SAMPLE: &str = "\
 node add a
 node add b
 node add c
@@ -501,7 +501,7 @@ fn unknown_command_error(arguments: &[String]) -> CommandError {
 }
 
 /// Runs one line of a configuration against the draft.
-pub(super) fn run_command(draft: &mut Draft, arguments: &[String]) -> Result<HandlerOutcome, CommandError> {
+pub fn run_command(draft: &mut Draft, arguments: &[String]) -> Result<HandlerOutcome, CommandError> {
     let (spec, count) = find_command(arguments)?;
     spec.run(draft, ArgumentCursor::new(arguments, count, spec.usage()), arguments)
 }

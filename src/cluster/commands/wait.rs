@@ -72,7 +72,7 @@ pub fn is_wait_option(argument: &str) -> bool {
 }
 
 /// The timeout of any command line that has the option. `pcs` and `crm` take it for more commands than shimai's grammar does.
-pub(super) fn timeout(command_line: &[String]) -> Result<Option<Duration>, CommandError> {
+pub fn timeout(command_line: &[String]) -> Result<Option<Duration>, CommandError> {
     take_timeout(&mut ArgumentCursor::new(command_line, 0, String::new()))
 }
 

@@ -11,7 +11,7 @@ use crate::configuration::{
 };
 
 /// An option value that can be parsed from text and formatted.
-pub(crate) trait OptionValue: Sized {
+pub trait OptionValue: Sized {
     /// A description of the valid values, for error messages.
     const ALLOWED: &'static str;
 
@@ -239,7 +239,7 @@ pub(crate) const ROLES: [(&str, Role); 8] = [
 ];
 
 /// Whether `text` is a valid object name. Names must be valid XML ids, because they appear in CIBs.
-pub(crate) fn is_name(text: &str) -> bool {
+pub fn is_name(text: &str) -> bool {
     let mut characters = text.chars();
     let begins = characters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
     begins && characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))

@@ -11,16 +11,16 @@ pub(crate) const OPERATIONS: [&str; 9] =
     ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
 /// The option of `stop` that says whether the processes of a failed service are ended after it. Default: true.
-pub(crate) const KILL_LEFTOVERS: &str = "kill-leftovers";
+pub const KILL_LEFTOVERS: &str = "kill-leftovers";
 
 /// The option of a recurring monitor that says how often it is repeated after a timeout before that counts. Default: 0.
-pub(crate) const TIMEOUT_RETRIES: &str = "timeout-retries";
+pub const TIMEOUT_RETRIES: &str = "timeout-retries";
 
 /// The option of a recurring monitor that postpones its first run.
 pub(crate) const START_DELAY: &str = "start-delay";
 
 /// The definition of one option that is stored in a `T`.
-pub(crate) struct OptionRow<T: 'static> {
+pub struct OptionRow<T: 'static> {
     /// The option's name.
     pub(crate) name: &'static str,
     /// Older names of the option, which are still accepted.
@@ -30,9 +30,9 @@ pub(crate) struct OptionRow<T: 'static> {
     /// The option's description.
     pub(crate) sentence: &'static str,
     /// Describes the valid values.
-    pub(crate) allowed: fn(&T) -> &'static str,
+    pub allowed: fn(&T) -> &'static str,
     /// Parses and sets the value. Returns `None` if the text is invalid.
-    pub(crate) set: fn(&mut T, &str) -> Option<()>,
+    pub set: fn(&mut T, &str) -> Option<()>,
     /// Resets the option to its default.
     pub(crate) unset: fn(&mut T),
     /// Formats the value, or returns `None` if it is not set.
@@ -87,7 +87,7 @@ macro_rules! properties {
 }
 
 /// The meta attributes of resources.
-pub(crate) const META: &[OptionRow<Meta>] = meta! {
+pub const META: &[OptionRow<Meta>] = meta! {
     priority "priority" [] "0" "Resources with a higher priority are placed first, and keep running if capacity is short.";
     target_role "target-role" [] "Started" "The highest role that the resource may have. Started allows every role.";
     is_managed "is-managed" [] "true" "Whether the manager may start and stop the resource.";
@@ -112,7 +112,7 @@ pub(crate) const META: &[OptionRow<Meta>] = meta! {
 };
 
 /// The cluster properties.
-pub(crate) const PROPERTIES: &[OptionRow<Configuration>] = properties! {
+pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.no_quorum "no-quorum-policy" [] "stop" "What a partition without quorum does with its resources: stop them, freeze them, or keep managing them. It never promotes a volume.";
     tiebreakers.disk "quorum-disk" [] "none" "A shared disk that provides the third vote for two nodes; initialize it with `quorum prepare`.";
     tiebreakers.ping "quorum-ping" [] "none" "A node that can reach none of these addresses does not fence, claim the quorum disk or take over a volume. This adds no vote.";
@@ -150,7 +150,7 @@ impl OptionValue for String {
 }
 
 /// Finds an option by its name or an alias.
-pub(crate) fn find<T>(table: &'static [OptionRow<T>], name: &str) -> Option<&'static OptionRow<T>> {
+pub fn find<T>(table: &'static [OptionRow<T>], name: &str) -> Option<&'static OptionRow<T>> {
     table.iter().find(|row| row.is(name))
 }
 
@@ -160,7 +160,7 @@ pub(crate) fn assignments<'a, T>(table: &'static [OptionRow<T>], target: &'a T) 
 }
 
 /// The options that are set, as names and values.
-pub(crate) fn pairs<'a, T>(
+pub fn pairs<'a, T>(
     table: &'static [OptionRow<T>],
     target: &'a T,
 ) -> impl Iterator<Item = (&'static str, String)> + 'a {

@@ -4,7 +4,7 @@ use super::date::{Date, Timestamp};
 use super::rule::{DateField, Range, Relation, Rule, ValueKind};
 
 /// The names of date fields in a `<date_spec>`.
-pub(crate) const FIELDS: &[(&str, DateField)] = &[
+pub const FIELDS: &[(&str, DateField)] = &[
     ("seconds", DateField::Seconds),
     ("minutes", DateField::Minutes),
     ("hours", DateField::Hours),
@@ -127,7 +127,7 @@ pub(crate) fn format_range(Range { first, last }: Range) -> String {
 }
 
 /// Formats a time as an ISO 8601 date that the parser accepts.
-pub(crate) fn format_moment(moment: Timestamp) -> String {
+pub fn format_moment(moment: Timestamp) -> String {
     let Date { year, month, day, hour, minute, second } = Date::from(moment);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Configuration, Primitive, Service, ServiceKind};
 
 /// The direct children of a group or clone.
-pub(crate) fn children(service: &Service) -> &[Service] {
+pub fn children(service: &Service) -> &[Service] {
     match &service.kind {
         ServiceKind::Primitive(_) => &[],
         ServiceKind::Group(members) => members,
@@ -22,7 +22,7 @@ fn children_mut(service: &mut Service) -> &mut [Service] {
 }
 
 /// All services including nested ones, each parent before its children.
-pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
+pub fn all(services: &[Service]) -> Vec<&Service> {
     fn collect<'a>(services: &'a [Service], into: &mut Vec<&'a Service>) {
         for service in services {
             into.push(service);
@@ -35,12 +35,12 @@ pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
 }
 
 /// Finds a service by id, at any nesting level.
-pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+pub fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     services.iter().find_map(|service| if service.id == id { Some(service) } else { find(children(service), id) })
 }
 
 /// The top-level service that is or contains `id`.
-pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+pub fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     services.iter().find(|service| service.id == id || find(children(service), id).is_some())
 }
 
@@ -59,13 +59,13 @@ pub(crate) fn roots(services: &[Service]) -> std::collections::BTreeMap<&str, &S
 }
 
 /// The group or clone that directly contains `id`.
-pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+pub fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     let contains = |service: &Service| children(service).iter().any(|part| part.id == id);
     services.iter().find_map(|service| if contains(service) { Some(service) } else { parent(children(service), id) })
 }
 
 /// Finds a service by id, at any nesting level, for modification.
-pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
+pub fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
     for service in services {
         if service.id == id {
             return Some(service);
@@ -78,7 +78,7 @@ pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a 
 }
 
 /// Calls `change` on every primitive, including nested ones.
-pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnMut(&mut Primitive)) {
+pub fn for_each_primitive(services: &mut [Service], change: &mut impl FnMut(&mut Primitive)) {
     for service in services {
         match &mut service.kind {
             ServiceKind::Primitive(primitive) => change(primitive),
@@ -89,7 +89,7 @@ pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnM
 }
 
 /// The ids of the constraints in `configuration`.
-pub(crate) fn constraints(configuration: &Configuration) -> impl Iterator<Item = &String> {
+pub fn constraints(configuration: &Configuration) -> impl Iterator<Item = &String> {
     let locations = configuration.locations.iter().map(|it| &it.id);
     let rules = configuration.location_rules.iter().map(|it| &it.id);
     let colocations = configuration.colocations.iter().map(|it| &it.id);
@@ -111,7 +111,7 @@ pub(crate) fn names(configuration: &Configuration) -> Vec<&str> {
 }
 
 /// An unused name: `preferred`, with a numeric suffix if necessary.
-pub(crate) fn unused_name(configuration: &Configuration, preferred: &str) -> String {
+pub fn unused_name(configuration: &Configuration, preferred: &str) -> String {
     let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(preferred)).collect();
     let numbered = (1..).map(|number| format!("{preferred}-{number}"));
     let mut all = std::iter::once(preferred.to_owned()).chain(numbered);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::configuration::{MultipleActive, OnFail, OrderedAction, Requirement, Role};
 
 /// Parses a boolean in any of Pacemaker's spellings.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
+pub fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "y" | "1" => Some(true),
         "false" | "off" | "no" | "n" | "0" => Some(false),
@@ -57,7 +57,7 @@ fn iso_duration(text: &str) -> Option<Duration> {
 }
 
 /// Parses a role, including the old names `master` and `slave`.
-pub(crate) fn role(text: &str) -> Option<Role> {
+pub fn role(text: &str) -> Option<Role> {
     match text.to_ascii_lowercase().as_str() {
         "stopped" => Some(Role::Stopped),
         "started" => Some(Role::Started),

@@ -348,7 +348,7 @@ pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, St
 }
 
 /// The volume services with grants and `first-primary=auto`, each with its resource.
-pub(crate) fn volumes_with_automatic_primary(configuration: &Configuration) -> BTreeMap<String, String> {
+pub fn volumes_with_automatic_primary(configuration: &Configuration) -> BTreeMap<String, String> {
     use super::volume_definitions::{AUTOMATIC, FIRST_PRIMARY};
     volumes_with(configuration, |it| has_grants(it) && it.get(FIRST_PRIMARY).is_some_and(|value| value == AUTOMATIC))
 }
@@ -381,7 +381,7 @@ pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
 }
 
 /// The first of the [`volumes`] that runs `resource`. It copies no other service, so callers may repeat it for every volume.
-pub(crate) fn service_of(configuration: &Configuration, resource: &str) -> Option<String> {
+pub fn service_of(configuration: &Configuration, resource: &str) -> Option<String> {
     let runs_it = |service: &&Service| {
         let ServiceKind::Primitive(primitive) = &service.kind else { return false };
         let may_name_another = primitive.template.is_some() || !primitive.parameters.is_empty();

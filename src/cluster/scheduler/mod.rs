@@ -42,7 +42,7 @@ mod stale_mounts;
 pub mod storage_in_use;
 mod transitions;
 pub mod volume_definitions;
-pub(crate) mod volume_users;
+pub mod volume_users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Index, IndexMut};

@@ -20,11 +20,11 @@ use shimai_model::names;
 const UNDEFINED_PREFIX: &str = "#undefined-";
 
 /// The parameter of `volume` that says how a volume without an in-sync set gets its Primary.
-pub(crate) const FIRST_PRIMARY: &str = "first-primary";
+pub const FIRST_PRIMARY: &str = "first-primary";
 /// DRBD's disk states and roles choose it.
-pub(crate) const AUTOMATIC: &str = "auto";
+pub const AUTOMATIC: &str = "auto";
 /// An operator chooses it with `primary --force`. This is the default.
-pub(crate) const MANUAL: &str = "manual";
+pub const MANUAL: &str = "manual";
 
 /// What the files of one node say about one replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,13 +22,13 @@ const OCF_EXPORT: &str = "ocf:shimai:export";
 
 /// A primitive that names a replicated volume in its parameter `volume`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct VolumeUse {
+pub struct VolumeUse {
     /// The primitive service that uses the volume.
-    pub(crate) user: String,
+    pub user: String,
     /// The replicated resource.
-    pub(crate) resource: String,
+    pub resource: String,
     /// The volume's number, as it was written after the slash.
-    pub(crate) number: Option<String>,
+    pub number: Option<String>,
 }
 
 /// What one use of a volume adds to the constraints.
@@ -85,7 +85,7 @@ pub(crate) fn storage(configuration: &Configuration) -> BTreeSet<&str> {
 }
 
 /// All uses of volumes, including those by a template or a conditional parameter.
-pub(crate) fn uses(configuration: &Configuration) -> BTreeSet<VolumeUse> {
+pub fn uses(configuration: &Configuration) -> BTreeSet<VolumeUse> {
     let mut found = BTreeSet::new();
     for service in tree::all(&configuration.services) {
         let ServiceKind::Primitive(primitive) = &service.kind else { continue };
@@ -105,7 +105,7 @@ pub(crate) fn uses(configuration: &Configuration) -> BTreeSet<VolumeUse> {
 }
 
 /// By replicated resource, the primitive that runs it.
-pub(crate) fn providers(configuration: &Configuration) -> BTreeMap<String, &str> {
+pub fn providers(configuration: &Configuration) -> BTreeMap<String, &str> {
     let mut found = BTreeMap::new();
     for service in tree::all(&configuration.services) {
         if let ServiceKind::Primitive(primitive) = &service.kind

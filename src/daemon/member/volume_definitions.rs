@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::scheduler::volume_definitions::VolumeDefinition;
 use shimai_config::{ResolveError, Resource};
 use shimai_io::task::spawn_blocking;
+use shimai_pacemaker::foreign::DrbdSetup;
 use tokio::time::Instant;
 
 use super::node::Node;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use shimai_cluster::agent_tools::{self, AttributeScope};
 use shimai_cluster::state::differences::{self as cluster, VerifyDifferences};
 use shimai_cluster::status::Timestamp;
 use shimai_config::Rules;
@@ -18,6 +17,7 @@ use shimai_io::clock;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 use shimai_model::state::ConnectionState;
+use shimai_pacemaker::agent_tools::{self, AttributeScope};
 use shimai_replica::event::Command;
 use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, DifferenceSample, Differences};

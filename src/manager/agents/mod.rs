@@ -78,11 +78,11 @@ pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, 
 pub use processes::{IN_CGROUP, run_in_cgroup};
 pub(crate) use script::last_output;
 use script::may_be_program;
-use shimai_cluster::agent_tools::Tool;
 use shimai_cluster::agents::metadata::AgentMetadataError;
 use shimai_cluster::agents::name::AgentNameError;
 use shimai_cluster::agents::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
+use shimai_pacemaker::agent_tools::Tool;
 pub use thaw::thaw_leftovers;
 pub use unused_devices::{RemovedDevices, ResourceDevices};
 pub use volume_device::{device_contents, flush_device, sync_device};
@@ -106,7 +106,7 @@ pub struct AgentHost {
     pub ocf_root: PathBuf,
     /// shimai's own OCF agents, with a directory for each provider. Searched first.
     pub own_agents: PathBuf,
-    /// The directory with stand-ins for Pacemaker's tools (`cluster::agent_tools`), which agents call. See
+    /// The directory with stand-ins for Pacemaker's tools (`pacemaker::agent_tools`), which agents call. See
     /// [`AgentHost::provide_tools`].
     pub tools: PathBuf,
     /// The daemon's run directory, through which those tools reach it.

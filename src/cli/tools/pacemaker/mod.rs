@@ -1,6 +1,6 @@
 //! Runs the program under the name of one of Pacemaker's tools, which resource agents call.
 //!
-//! `cluster::agent_tools` parses the command line and formats the output. The daemon supplies the data.
+//! `pacemaker::agent_tools` parses the command line and formats the output. The daemon supplies the data.
 
 mod status_file;
 #[cfg_attr(not(feature = "full"), path = "demo_build/xpath.rs")]
@@ -9,8 +9,8 @@ mod xpath;
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
-use shimai_cluster::agent_tools::{Invocation, OutputStyle, Tool, ToolOutput, ToolReply, ToolRequest};
 use shimai_control::{self as control, Response, Verb};
+use shimai_pacemaker::agent_tools::{Invocation, OutputStyle, Tool, ToolOutput, ToolReply, ToolRequest};
 
 use super::arguments;
 use crate::client::send_request;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quick_xml::escape::escape;
-use shimai_cluster::agent_tools::{OutputStyle, StatusFile, ToolOutput, ToolRequest};
 use shimai_io::{clock, files};
+use shimai_pacemaker::agent_tools::{OutputStyle, StatusFile, ToolOutput, ToolRequest};
 
 use super::{EXIT_FAILED, call, failure, success};
 

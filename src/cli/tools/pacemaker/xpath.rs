@@ -1,6 +1,6 @@
 //! `cibadmin --query --xpath`: selects elements of the CIB.
 
-use shimai_cluster::agent_tools::ToolOutput;
+use shimai_pacemaker::agent_tools::ToolOutput;
 use uppsala::XPathEvaluator;
 use uppsala::xpath::XPathValue;
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use shimai_cluster::agent_tools::{AttributeScope, ToolReply, ToolRequest};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::changes::{ChangeCursor, ChangedKey};
 use shimai_cluster::state::storage::{self, StorageCondition, StorageEvent, StorageReport};
@@ -23,6 +22,7 @@ use shimai_io::clock;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
 use shimai_model::finding::Finding;
+use shimai_pacemaker::agent_tools::{AttributeScope, ToolReply, ToolRequest};
 use tokio::sync::Notify;
 
 use self::changes::{StorageChange, Tracker};

@@ -1,7 +1,7 @@
 //! Replaces `xpath` in the build of `cargo demo`, and refuses every expression.
 
-use shimai_cluster::agent_tools::ToolOutput;
 use shimai_model::demo_build::NotInDemoBuild;
+use shimai_pacemaker::agent_tools::ToolOutput;
 
 use super::failure;
 

@@ -7,7 +7,7 @@ use std::fmt;
 use super::*;
 use crate::catalog::forwarded_attachments::{self as forwarded, Purpose};
 use crate::catalog::promises::{Consent, ReviewOptions, review};
-use crate::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand, foreign};
+use crate::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand};
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
 
@@ -179,7 +179,7 @@ fn plan_cluster_command(edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>,
         // The file is named after the revision that it was saved from.
         ParsedCommand::Admin(AdminOperation::Load { file, replaces, .. }) => {
             let text = commands::render(&revision(file.parse().unwrap())?).join("\n");
-            foreign::import_typed(&written, &text, replaces).map_err(invalid)?
+            commands::import(&written, &text, replaces).map_err(invalid)?
         }
         ParsedCommand::Admin(AdminOperation::Rollback { to }) => {
             ConfigurationChange { configuration: revision(to)?, ..ConfigurationChange::default() }
