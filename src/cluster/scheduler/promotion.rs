@@ -3,6 +3,10 @@
 //! The agent sets a promotion score in a node attribute. Without that score or a constraint on the Promoted role, no
 //! instance is promoted.
 
+mod ranking;
+
+use std::collections::BTreeMap;
+
 use super::Scheduler;
 use super::colocation::{ColocationEdge, MergeOptions};
 use super::effective::{NEVER_PROMOTED, PROMOTED_LAST, promotion_limit_attribute};
@@ -11,6 +15,7 @@ use super::part::{PartIndex, PartKind};
 use super::pins::{PINNED, PROMOTED_FIRST};
 use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, Role};
+use ranking::Candidate;
 
 impl Scheduler<'_> {
     /// Adds positive promotion scores to the location scores of each instance.
@@ -64,7 +69,9 @@ impl Scheduler<'_> {
                 self[instance].promotion_priority = self.promotion_priority(clone, instance, node);
             }
         }
-        let order = self.rank_for_promotion(clone);
+        self.merge_promotion_scores(clone);
+        let colocation_scores = self.colocation_scores(clone);
+        let order = self.rank_for_promotion(clone, &colocation_scores);
         self[clone].children = order.iter().map(|(instance, _)| *instance).collect();
         let is_bound = self[clone].is_managed;
         let mut left = self[clone].meta.promoted_max.unwrap_or(1);
@@ -202,11 +209,10 @@ impl Scheduler<'_> {
             && [colocation.dependent, colocation.primary].iter().all(|part| self.is_volume_clone(*part))
     }
 
-    /// The instances with their final promotion scores, best candidate first.
-    fn rank_for_promotion(&mut self, clone: PartIndex) -> Vec<(PartIndex, Score)> {
-        let instances = self[clone].children.clone();
+    /// Adds the promotion priorities and the colocations of the Promoted role to the clone's scores, which its dependents then see.
+    fn merge_promotion_scores(&mut self, clone: PartIndex) {
         let mut scores = self[clone].scores.clone();
-        for instance in &instances {
+        for instance in &self[clone].children {
             let priority = self[*instance].promotion_priority;
             if let Some(node) = self.instance_node(*instance).filter(|_| priority.may_run()) {
                 let score = scores.entry(node).or_default();
@@ -241,39 +247,32 @@ impl Scheduler<'_> {
             scores = self.merged_scores(colocation.dependent, scores, options);
         }
         self[clone].is_merging = false;
-        // From here on, dependents of this clone see scores that include promotion.
-        self[clone].scores.clone_from(&scores);
-        let colocation_scores = self.colocation_scores(clone);
-        // Unmanaged promoted instances cannot be demoted, so they rank first.
-        let is_fixed = |part: PartIndex| {
-            self[part].role == Role::Promoted && self.leaves(part).iter().any(|leaf| !self[*leaf].is_managed)
-        };
-        let rank = |part: PartIndex| {
-            let priority = self[part].promotion_priority;
-            match self.instance_node(part) {
-                _ if is_fixed(part) => Score::ALWAYS,
-                Some(node) if priority.may_run() => scores[&node],
-                _ => priority,
-            }
-        };
-        let has_fixed = instances.iter().any(|instance| is_fixed(*instance));
+        self[clone].scores = scores;
+    }
+
+    /// The instances with their final promotion scores, best candidate first.
+    fn rank_for_promotion(
+        &self,
+        clone: PartIndex,
+        colocation_scores: &BTreeMap<PartIndex, Score>,
+    ) -> Vec<(PartIndex, Score)> {
+        let instances = &self[clone].children;
         let is_spread = self.is_spread(clone);
-        let load = |instance: &PartIndex| is_spread.then(|| self.spreading_key(*instance));
-        let mut order = instances;
-        order.sort_by(|one, other| {
-            let by_priority = rank(*other).cmp(&rank(*one));
-            let by_role = self[*other].role.cmp(&self[*one].role);
-            let by_load = load(one).cmp(&load(other));
-            by_priority
-                .then(by_role)
-                .then(by_load)
-                .then_with(|| self.compare_instances(*one, *other, &colocation_scores))
+        let candidate = |&instance: &PartIndex| Candidate {
+            role: self[instance].role,
+            is_managed: self.leaves(instance).iter().all(|leaf| self[*leaf].is_managed),
+            priority: self[instance].promotion_priority,
+            node_score: self.instance_node(instance).and_then(|node| self[clone].scores.get(&node).copied()),
+            load: is_spread.then(|| self.spreading_key(instance)),
+            is_pinned: self.has_promotion_limit(instance, PINNED),
+            is_first: self.has_promotion_limit(instance, PROMOTED_FIRST),
+            is_last: self.has_promotion_limit(instance, PROMOTED_LAST),
+        };
+        let candidates = Vec::from_iter(instances.iter().map(candidate));
+        let order = ranking::rank(&candidates, |one, other| {
+            self.compare_instances(instances[one], instances[other], colocation_scores)
         });
-        order.sort_by_cached_key(|instance| {
-            let has = |limit| self.has_promotion_limit(*instance, limit);
-            (has(PROMOTED_LAST) && !is_fixed(*instance), !(has(PINNED) || has(PROMOTED_FIRST) && !has_fixed))
-        });
-        order.into_iter().map(|instance| (instance, rank(instance))).collect()
+        order.into_iter().map(|index| (instances[index], candidates[index].score())).collect()
     }
 
     fn set_next_role(&mut self, part: PartIndex, role: Role) {

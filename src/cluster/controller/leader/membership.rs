@@ -1,19 +1,23 @@
 //! The leader's decisions that a node has joined or is lost.
 
+mod verdict;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::commands::service_control;
-use crate::controller::{Controller, LogLevel};
+use crate::controller::{Contact, Controller, LogLevel};
 use crate::grants::LeaseTiming;
 use crate::scheduler::effective;
-use crate::state::MemberKind;
 use crate::state::history::Report;
 use crate::state::planned_stop::has_shut_down;
 use crate::state::timeline::Stall;
+use crate::state::{Incarnation, MemberKind};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
+use verdict::{NodeFacts, Verdict};
 
 /// The leader's state for checking heartbeats.
 pub(super) struct NodeMonitor {
@@ -41,6 +45,37 @@ impl NodeMonitor {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.heartbeat_deadline
     }
+
+    /// Begins a check of all heartbeats. After a gap in the monitoring, every timeout begins again: a leader that was cut off or
+    /// suspended sees every node as silent, and its successor would commit those losses.
+    fn begin_check(&mut self, now: Instant, has_quorum: bool, timing: LeaseTiming) {
+        self.has_had_quorum |= has_quorum;
+        let was_cut_off = self.has_had_quorum && !has_quorum;
+        let was_suspended = now.since(self.monitored_period.end) > heartbeat_timeout(timing) / 2;
+        let start = if was_cut_off || was_suspended { now } else { self.monitored_period.start };
+        self.monitored_period = start..now;
+        self.heartbeat_deadline = None;
+    }
+
+    /// Returns whether a node's heartbeat has timed out. Otherwise the next check is due no later than that timeout.
+    fn check_timeout(&mut self, now: Instant, name: &str, last_contact: Instant, timing: LeaseTiming) -> bool {
+        let admitted_at = self.admitted_at.get(name).copied().unwrap_or_default();
+        let start = last_contact.max(self.monitored_period.start).max(admitted_at);
+        let timeout = heartbeat_timeout(timing);
+        let has_timed_out = now.since(start) >= timeout;
+        if !has_timed_out {
+            self.heartbeat_deadline = self.heartbeat_deadline.into_iter().chain([start + timeout]).min();
+        }
+        has_timed_out
+    }
+
+    /// Records the last contact of a node that is silent. Returns what the previous check has recorded.
+    fn record_silence(&mut self, name: &str, silent_contact: Option<&Contact>) -> Option<Instant> {
+        match silent_contact {
+            Some(contact) => self.silent_since.insert(name.to_owned(), contact.received_at),
+            None => self.silent_since.remove(name),
+        }
+    }
 }
 
 /// The silence after which a node is lost. Several heartbeats may be late on a busy machine.
@@ -51,79 +86,15 @@ fn heartbeat_timeout(timing: LeaseTiming) -> Duration {
 impl Controller {
     /// Proposes a join for each node that is in contact again, and a loss for each that timed out or restarted.
     pub(super) fn update_membership(&mut self) {
-        // After an outage of the whole network, a majority may reconnect before the Primary does.
-        let may_be_reconnecting = self.is_recovering_from_outage() && !Mutant::OutageLosesLateNode.active();
         let Some(leader_state) = &mut self.leader_state else { return };
-        let (now, at) = (self.now, Some(self.date));
-        // A leader that was cut off or suspended sees every node as silent, and its successor would commit those
-        // losses.
-        leader_state.nodes.has_had_quorum |= self.membership.has_quorum;
-        let had_monitoring_gap = (leader_state.nodes.has_had_quorum && !self.membership.has_quorum)
-            || now.since(leader_state.nodes.monitored_period.end) > heartbeat_timeout(self.timing) / 2;
-        leader_state.nodes.monitored_period =
-            if had_monitoring_gap { now } else { leader_state.nodes.monitored_period.start }..now;
-        leader_state.nodes.heartbeat_deadline = None;
+        leader_state.nodes.begin_check(self.now, self.membership.has_quorum, self.timing);
         if !self.membership.has_quorum {
             return;
         }
+        let state = Arc::clone(&self.state);
         let mut reports = Vec::new();
-        for (name, member) in &self.state.members {
-            if member.kind != MemberKind::Node || leader_state.nodes.proposals.contains(name) {
-                continue;
-            }
-            let status = self.state.status.nodes.get(name);
-            let (incarnation, contact) = (member.incarnation, self.membership.contacts.get(name));
-            // The heartbeats become more frequent only after a change to shorter timeouts.
-            let timing = self.bounds.of(&self.state, name);
-            let timeout = heartbeat_timeout(timing);
-            // An election postpones a loss, but only a message shows that a node has returned.
-            let is_reachable =
-                contact.is_some_and(|it| now.since(it.received_at) < heartbeat_timeout(timing.unextended()));
-            let silent_since = match contact.filter(|_| !is_reachable) {
-                Some(contact) => leader_state.nodes.silent_since.insert(name.clone(), contact.received_at),
-                None => leader_state.nodes.silent_since.remove(name),
-            };
-            let admitted_at = leader_state.nodes.admitted_at.get(name).copied().unwrap_or_default();
-            let last_contact =
-                leader_state.last_contact(contact).max(leader_state.nodes.monitored_period.start).max(admitted_at);
-            let has_timed_out = now.since(last_contact) >= timeout;
-            leader_state.nodes.heartbeat_deadline = leader_state
-                .nodes
-                .heartbeat_deadline
-                .into_iter()
-                .chain((!has_timed_out).then_some(last_contact + timeout))
-                .min();
-            let is_active = status.is_some_and(|node| node.is_member);
-            let is_known = status.is_some_and(|node| node.daemon == incarnation);
-            // Admit a restarted node only after the log has its new incarnation. Admitted under the old one, it would
-            // be declared lost immediately.
-            let is_latest =
-                incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
-            let has_ended = has_shut_down(&self.state, name);
-            // A node that joined now could not record its stop, and would be fenced after a power-down.
-            let stays_out = leader_state.plans.is_quorum_ending
-                && status.is_some_and(|node| !node.is_expected)
-                && self.state.configuration().is_some_and(|it| it.options.fences);
-            let node = name.clone();
-            // The daemon of a planned replacement is not lost, and its successor joins.
-            let is_replaced = self.replacements.is_planned(name);
-            let report = match (is_active && (is_known || !is_replaced), is_reachable) {
-                (true, _) if !is_replaced && ((has_timed_out && !may_be_reconnecting) || !is_known) => {
-                    Report::Lost { node, at }
-                }
-                (false, true) if is_latest && !has_ended && !stays_out => {
-                    leader_state.nodes.admitted_at.insert(name.clone(), now);
-                    if let Some(since) = silent_since.filter(|_| is_known && self.state.timeline.has_failed_over(name))
-                    {
-                        let stall = Stall { at: self.date, length: now.since(since), timeouts: timing.timeouts() };
-                        reports.push(stall.report(name));
-                    }
-                    Report::Joined { node, daemon: incarnation, at }
-                }
-                _ => continue,
-            };
-            reports.push(report);
-            leader_state.nodes.proposals.insert(name.clone());
+        for (name, member) in state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node) {
+            self.check_node(name, member.incarnation, &mut reports);
         }
         for report in reports {
             if let Report::Lost { node, .. } = &report {
@@ -134,6 +105,55 @@ impl Controller {
             }
             self.report(report);
         }
+    }
+
+    /// Collects the facts about a node whose latest incarnation in the log is `incarnation`, and adds the reports of their verdict.
+    fn check_node(&mut self, name: &str, incarnation: Option<Incarnation>, reports: &mut Vec<Report>) {
+        let may_be_reconnecting = self.is_recovering_from_outage() && !Mutant::OutageLosesLateNode.active();
+        let Some(leader_state) = &mut self.leader_state else { return };
+        if leader_state.nodes.proposals.contains(name) {
+            return;
+        }
+        let now = self.now;
+        let status = self.state.status.nodes.get(name);
+        let contact = self.membership.contacts.get(name);
+        let last_contact = leader_state.last_contact(contact);
+        let nodes = &mut leader_state.nodes;
+        // The heartbeats become more frequent only after a change to shorter timeouts.
+        let timing = self.bounds.of(&self.state, name);
+        let facts = NodeFacts {
+            is_member: status.is_some_and(|node| node.is_member),
+            has_same_daemon: status.is_some_and(|node| node.daemon == incarnation),
+            is_incarnation_logged: incarnation.is_some()
+                && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation),
+            is_being_replaced: self.replacements.is_planned(name),
+            has_shut_down: has_shut_down(&self.state, name),
+            // An election postpones a loss, but does not make a node reachable for longer.
+            is_reachable: contact.is_some_and(|it| now.since(it.received_at) < heartbeat_timeout(timing.unextended())),
+            has_timed_out: nodes.check_timeout(now, name, last_contact, timing),
+            may_be_reconnecting,
+            could_not_record_stop: leader_state.plans.is_quorum_ending
+                && status.is_some_and(|node| !node.is_expected)
+                && self.state.configuration().is_some_and(|it| it.options.fences),
+        };
+        let silent_since = nodes.record_silence(name, contact.filter(|_| !facts.is_reachable));
+        let at = Some(self.date);
+        match facts.rule().verdict() {
+            Verdict::Unchanged => return,
+            Verdict::Lost => reports.push(Report::Lost { node: name.to_owned(), at }),
+            Verdict::Joined => {
+                nodes.admitted_at.insert(name.to_owned(), now);
+                if let Some(since) = silent_since
+                    && facts.has_same_daemon
+                    && self.state.timeline.has_failed_over(name)
+                {
+                    let stall = Stall { at: self.date, length: now.since(since), timeouts: timing.timeouts() };
+                    reports.push(stall.report(name));
+                }
+                reports.push(Report::Joined { node: name.to_owned(), daemon: incarnation, at });
+            }
+        }
+        nodes.proposals.insert(name.to_owned());
     }
 
     pub(in crate::controller) fn on_membership_committed(&mut self, node: &str) {
@@ -157,16 +177,12 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
     use super::*;
-    use crate::controller::{Action, Contact, Event, LeaderTerm, MembershipView};
+    use crate::controller::{Action, Event, LeaderTerm, MembershipView};
     use crate::grants::LeaseTiming;
     use crate::state::planned_stop::announcement;
     use crate::state::{ClusterState, Entry, LeaderId, Member};
     use crate::status::Timestamp;
-    use shimai_model::member::Incarnation;
 
     const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 
