@@ -113,7 +113,9 @@ impl LoadClient {
         let mut socket = UnixStream::connect(dir.join("nbd")).expect("the resource listens");
         let (client, hello) = Client::connect_bytes("data");
         socket.write_all(&hello).expect("the resource listens");
-        let (events, buffer, payload) = (Vec::new(), vec![0; 1 << 18], vec![7; 4096]);
+        let events = Vec::new();
+        let buffer = vec![0; 1 << 18];
+        let payload = vec![7; 4096];
         let mut load = Self { socket, client, events, buffer, out: BytesMut::new(), payload, next: 0 };
         while load.events.is_empty() {
             load.receive();
@@ -130,7 +132,8 @@ impl LoadClient {
 
     /// Completes `requests` reads or writes, with up to `DEPTH` in flight.
     fn run(&mut self, requests: u64, is_write: bool) {
-        let (mut begun, mut ended) = (0, 0);
+        let mut begun = 0;
+        let mut ended = 0;
         while ended < requests {
             while begun < requests && begun - ended < DEPTH {
                 begun += 1;

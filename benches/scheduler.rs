@@ -57,8 +57,10 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
     let third = services / 3;
     for number in 0..third {
         all.services.push(primitive(format!("alone{number}"), "ocf:pacemaker:Dummy"));
-        let (service, node) = (format!("alone{number}"), all.nodes[number % nodes].name.clone());
-        let (id, score) = (format!("likes{number}"), Score::new(100));
+        let service = format!("alone{number}");
+        let node = all.nodes[number % nodes].name.clone();
+        let id = format!("likes{number}");
+        let score = Score::new(100);
         all.locations.push(Location { id, service, node, score, is_for_promoted: false, is_temporary: false });
     }
     for number in 0..third / 3 {
@@ -69,7 +71,8 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
     for number in 0..services - 2 * third {
         all.services.push(primitive(format!("pair{number}"), "ocf:pacemaker:Dummy"));
         if number % 2 == 1 {
-            let (first, then) = (format!("pair{}", number - 1), format!("pair{number}"));
+            let first = format!("pair{}", number - 1);
+            let then = format!("pair{number}");
             all.colocations.push(Colocation::new(format!("with{number}"), &then, &first, Score::ALWAYS));
             all.orders.push(OrderConstraint {
                 id: format!("after{number}"),
@@ -120,9 +123,12 @@ fn execute_plan(state: &mut ClusterState, plan: &Plan) {
             told: None,
             peer: None,
         };
-        let (node, service) = (action.node.clone(), action.service.clone());
+        let node = action.node.clone();
+        let service = action.service.clone();
         let incarnation = Incarnation::default();
-        let (ticket, reason, elapsed) = (None, String::new(), Duration::ZERO);
+        let ticket = None;
+        let reason = String::new();
+        let elapsed = Duration::ZERO;
         report(
             state,
             Report::Operation { node, service, incarnation, joins: None, ticket, record, reason, took: elapsed },

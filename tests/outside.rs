@@ -29,7 +29,8 @@ fn options_for_size(disk_mib: u64) -> Options {
 
 #[test]
 fn nbd_tester_client_passes_in_every_mode() {
-    let (mut cluster, certificates) = (Cluster::new(options_for_size(50)), built_program("certificates"));
+    let mut cluster = Cluster::new(options_for_size(50));
+    let certificates = built_program("certificates");
     cluster.a.daemon_arguments =
         ["--nbd-listen=127.0.0.1:10809", "--nbd-tls=on", "--nbd-tls-certificates", &certificates]
             .map(String::from)

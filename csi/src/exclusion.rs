@@ -96,7 +96,8 @@ mod tests {
     #[tokio::test]
     async fn work_that_outlasts_its_call_keeps_only_its_own_lock() {
         let mut exclusion = Exclusion::new(Duration::from_millis(10));
-        let (first, second) = (Subject::Mounts("a".into()), Subject::Mounts("b".into()));
+        let first = Subject::Mounts("a".into());
+        let second = Subject::Mounts("b".into());
         let (finish, finished) = tokio::sync::oneshot::channel();
         let slow = exclusion.run("slow", first.clone(), Box::pin(async { finished.await.unwrap() }));
         assert_eq!(slow.await.unwrap_err().code(), Code::DeadlineExceeded);

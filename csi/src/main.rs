@@ -82,7 +82,8 @@ async fn serve(invocation: Invocation) -> Result<(), Box<dyn Error>> {
         Invocation::Server(arguments) => *arguments,
     };
     let driver = Driver::new(arguments.driver);
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
 
     tokio::select! {
         result = grpc::serve(&arguments.sockets, driver.clone()) => result?,

@@ -5,7 +5,8 @@ use libfuzzer_sys::fuzz_target;
 use shimai::cluster::address::{MacAddress, frames};
 
 fuzz_target!(|input: &[u8]| {
-    let (own, other) = (MacAddress([2; 6]), MacAddress([4; 6]));
+    let own = MacAddress([2; 6]);
+    let other = MacAddress([4; 6]);
     for address in ["192.0.2.1", "2001:db8::1"] {
         let address = address.parse().expect("the constant is a valid address");
         let _ = frames::claim(address, own, input);

@@ -52,8 +52,10 @@ fn encode(block: &Block) -> [u8; BLOCK] {
             let extent = |number: Option<u32>| number.map(ExtentIndex);
             let updates = updates.iter().take(UPDATES_MAX).map(|&(slot, number)| (slot, extent(number)));
             let context = context.iter().take(CONTEXT_MAX).map(|&number| extent(number));
-            let (slots, context_start) = (*slots, *context_start);
-            let (updates, context) = (updates.collect(), context.collect());
+            let slots = *slots;
+            let context_start = *context_start;
+            let updates = updates.collect();
+            let context = context.collect();
             let kind = RecordKind::Update;
             return ActivityRecord { number: *number, kind, updates, slots, context_start, context }.encode();
         }

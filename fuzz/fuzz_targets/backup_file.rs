@@ -10,7 +10,8 @@ use shimai::cli::backup::qcow2::{CLUSTER_BYTES, Label, Reader, Writer};
 use shimai::replica::checkpoints;
 
 fn read(file: Vec<u8>) -> io::Result<(Label, BTreeMap<u64, Vec<u8>>)> {
-    let (mut reader, mut all) = (Reader::new(Cursor::new(file))?, BTreeMap::new());
+    let mut reader = Reader::new(Cursor::new(file))?;
+    let mut all = BTreeMap::new();
     reader.verify()?;
     for table in 0..reader.label.tables() {
         for (number, cluster) in reader.clusters(table)? {

@@ -14,7 +14,8 @@ const FILL: u64 = 0xA5A5_5A5A_A5A5_5A5A;
 
 fuzz_target!(|input: &[u8]| {
     let Some((&[count, page, low, high], bytes)) = input.split_first_chunk::<4>() else { return };
-    let (count, page) = (usize::from(count) % (SLOTS_MAX + 1), usize::from(page) % 8);
+    let count = usize::from(count) % (SLOTS_MAX + 1);
+    let page = usize::from(page) % 8;
     let words = usize::from(u16::from_le_bytes([low, high])) % 4096;
     arbitrary_length(count, page, words, bytes);
     if let Some(whole) = bytes.first_chunk::<PAGE>() {
@@ -26,7 +27,8 @@ fuzz_target!(|input: &[u8]| {
 fn arbitrary_length(count: usize, page: usize, words: usize, bytes: &[u8]) {
     let mut slots: Vec<Vec<u64>> = (0..count).map(|slot| vec![FILL; words.saturating_sub(slot * 3)]).collect();
     decode_page(page, bytes, &mut slots);
-    let (first, before) = (encoded(&slots, page), slots.clone());
+    let first = encoded(&slots, page);
+    let before = slots.clone();
     decode_page(page, &first, &mut slots);
     assert_eq!(slots, before, "writing and reading a page must change nothing");
     for other in (0..8).filter(|&other| other != page) {

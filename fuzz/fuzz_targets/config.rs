@@ -52,7 +52,8 @@ fn without_comments(text: &str) -> Vec<&str> {
 }
 
 fn files(input: &[u8]) -> MemoryFiles {
-    let (mut files, mut name) = (BTreeMap::new(), FILE.to_owned());
+    let mut files = BTreeMap::new();
+    let mut name = FILE.to_owned();
     for line in input.split_inclusive(|&byte| byte == b'\n') {
         match line.strip_prefix(NEXT_FILE) {
             Some(next) => name = String::from_utf8_lossy(next.trim_ascii()).into_owned(),

@@ -45,7 +45,8 @@ fuzz_target!(|input: &[u8]| {
         superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
     });
     let mut host = Host::new(settings(0, 1), vec![disk]);
-    let (before, end) = (host.disks[0].clone(), usize::from(u16::from_le_bytes(at)));
+    let before = host.disks[0].clone();
+    let end = usize::from(u16::from_le_bytes(at));
     host.journal = Some(Vec::new());
     host.command(Command::Primary { force: false });
     let promises = serve(&mut host, &requests.bytes, end);
@@ -70,7 +71,8 @@ fuzz_target!(|input: &[u8]| {
 /// Runs requests until `end` disk operations have been issued. The request that reaches the limit counts as
 /// unacknowledged.
 fn serve(host: &mut Host, requests: &[u8], end: usize) -> Promises {
-    let (mut promises, zeroes) = (Promises::new(), Bytes::from(vec![0; BLOCK_BYTES as usize]));
+    let mut promises = Promises::new();
+    let zeroes = Bytes::from(vec![0; BLOCK_BYTES as usize]);
     for &[place, what] in requests.as_chunks().0.iter().take(REQUESTS_MAX) {
         let block = u64::from(place) % EXTENTS * EXTENT_BLOCKS + u64::from(place) / EXTENTS;
         host.request(block, what);

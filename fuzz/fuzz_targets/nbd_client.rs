@@ -10,7 +10,8 @@ fuzz_target!(|input: &[u8]| {
     let context = (input.len() % 2 == 1).then_some("base:allocation");
     let replies = if input.len() % 8 == 6 { Replies::Simple } else { Replies::Structured(context) };
     let (mut client, _) = Client::asking_for("data", replies);
-    let (mut events, mut out) = (Vec::new(), BytesMut::new());
+    let mut events = Vec::new();
+    let mut out = BytesMut::new();
     for (cookie, step) in (0..).zip(steps(input)) {
         out.clear();
         match step.which {

@@ -8,7 +8,8 @@ use shimai_fuzz::shelf::Shelf;
 
 fuzz_target!(|input: &[u8]| {
     let mut tls = [Tls::Off, Tls::Optional, Tls::Required][input.first().map_or(0, |which| usize::from(which % 3))];
-    let (mut session, mut outputs) = (Session::with_tls(Limits::default(), tls), Vec::new());
+    let mut session = Session::with_tls(Limits::default(), tls);
+    let mut outputs = Vec::new();
     session.greeting(&mut outputs);
     for step in steps(input) {
         outputs.clear();

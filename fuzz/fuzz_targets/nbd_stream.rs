@@ -39,7 +39,8 @@ fuzz_target!(|input: &[u8]| {
         server.reply(false);
         server.serve();
     }
-    let (mut told, (mut due, disk)) = (answers(&server.sent, is_extended), model(&stream, is_extended));
+    let mut told = answers(&server.sent, is_extended);
+    let (mut due, disk) = model(&stream, is_extended);
     told.sort();
     due.sort();
     assert_eq!(told, due, "each request must have exactly one reply");
@@ -156,7 +157,9 @@ fn answers(mut sent: &[u8], is_extended: bool) -> Vec<(u64, Answer)> {
                 (sent.get_u64(), if errno == 0 { Answer::Done } else { Answer::Error(errno) })
             }
             (0x668e_33ef, false) | (0x6e8a_278c, true) => {
-                let (flags, kind, cookie) = (sent.get_u16(), sent.get_u16(), sent.get_u64());
+                let flags = sent.get_u16();
+                let kind = sent.get_u16();
+                let cookie = sent.get_u64();
                 sent.advance(if is_extended { 8 } else { 0 });
                 let bytes = sent.get_uint(length_bytes(is_extended));
                 let mut body = sent.split_off(..bytes as usize).expect("the chunk has its declared length");
@@ -202,11 +205,17 @@ fn model(mut stream: &[u8], is_extended: bool) -> (Vec<(u64, Answer)>, Disk) {
     const ZEROES: u16 = 6;
     const STATUS: u16 = 7;
     let (magic, payload_flag) = if is_extended { (0x21e4_1c71, 0b10_0000) } else { (0x2560_9513, 0) };
-    let (eio, einval, enospc) = (5, 22, 28);
-    let (mut due, mut disk) = (Vec::new(), Disk::default());
+    let eio = 5;
+    let einval = 22;
+    let enospc = 28;
+    let mut due = Vec::new();
+    let mut disk = Disk::default();
     while stream.len() >= 24 + length_bytes(is_extended) && stream.get_u32() == magic {
-        let (flags, command, cookie) = (stream.get_u16(), stream.get_u16(), stream.get_u64());
-        let (offset, bytes) = (stream.get_u64(), stream.get_uint(length_bytes(is_extended)));
+        let flags = stream.get_u16();
+        let command = stream.get_u16();
+        let cookie = stream.get_u64();
+        let offset = stream.get_u64();
+        let bytes = stream.get_uint(length_bytes(is_extended));
         let has_payload = command == WRITE || flags & payload_flag != 0;
         let Some(payload) = stream.split_off(..if has_payload { bytes as usize } else { 0 }) else { break };
         let (bytes, contexts) = if command == STATUS && has_payload { filter(payload) } else { (bytes, vec![1, 2]) };

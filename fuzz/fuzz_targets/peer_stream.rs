@@ -80,9 +80,10 @@ fn configured(options: u16) -> Host {
     let disks = settings.volumes.iter().map(|_| disk()).collect();
     let mut host = Host::new(settings, disks);
     if has(10) {
-        let (membership_epoch, incarnation) =
-            (MembershipEpoch { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
-        let (resource, node) = ("data".into(), "alice".into());
+        let membership_epoch = MembershipEpoch { number: 1, random: 5 };
+        let incarnation = Incarnation { counter: 1, random: 7 };
+        let resource = "data".into();
+        let node = "alice".into();
         let own = Introduction { membership_epoch, resource, node, incarnation, epoch: None, floor: 1 };
         let precedence = Precedence::Generations;
         host.handle(Event::Expectations(vec![Expectation {

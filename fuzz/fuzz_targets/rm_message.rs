@@ -119,13 +119,17 @@ impl Node {
             messages: VecDeque::new(),
             events: VecDeque::new(),
         };
-        let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+        let kind = MemberKind::Node;
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member = Member { number: 1, kind, addresses, fingerprint, incarnation: None };
         node.follow(&Entry::Found { name: "demo".into(), membership_epoch: MembershipEpoch { number: 1, random: 1 } });
         node.follow(&Entry::Admit { node: NODE.into(), member });
         let change =
             commands::load(&effective::written(&node.state), SERVICES).expect("the service commands are valid");
-        let (by, sentence, configuration) = (String::new(), String::new(), change.configuration);
+        let by = String::new();
+        let sentence = String::new();
+        let configuration = change.configuration;
         node.follow(&Entry::Configure {
             from: 0,
             revision: Revision { number: 0, at: Timestamp(0), by, sentence, configuration },

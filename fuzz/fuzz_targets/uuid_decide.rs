@@ -35,8 +35,10 @@ struct Meeting {
 }
 
 fuzz_target!(|meeting: Meeting| {
-    let (own, peer) = (tuple(&meeting.own), tuple(&meeting.peer));
-    let (own_disk, peer_disk) = (disk(meeting.own.disk), disk(meeting.peer.disk));
+    let own = tuple(&meeting.own);
+    let peer = tuple(&meeting.peer);
+    let own_disk = disk(meeting.own.disk);
+    let peer_disk = disk(meeting.peer.disk);
     let context = Context {
         version: 86 + u32::from(meeting.version % 16),
         wsame: meeting.wsame,

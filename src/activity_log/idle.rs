@@ -19,7 +19,8 @@ impl IdleSlots {
     pub(super) fn new(slots: u16) -> Self {
         assert!(slots < END, "slot numbers end at 65533");
         let size = usize::from(slots) + 1;
-        let (listed, since) = (vec![false; size - 1], vec![0; size - 1]);
+        let listed = vec![false; size - 1];
+        let since = vec![0; size - 1];
         Self { previous: vec![slots; size], next: vec![slots; size], listed, len: 0, since, now: 0 }
     }
 

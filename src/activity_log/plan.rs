@@ -105,7 +105,8 @@ impl ActivityLog {
     /// Chooses the extents to add in the next record, in order. Also returns all extents of the requests that it
     /// serves, which must not be evicted.
     fn choose_extents(&mut self) -> (Vec<ExtentIndex>, BTreeSet<ExtentIndex>) {
-        let (mut wanted, mut kept) = (Vec::new(), BTreeSet::new());
+        let mut wanted = Vec::new();
+        let mut kept = BTreeSet::new();
         if self.mode == Mode::Recording {
             wanted.extend(self.unslotted_pins.keys().copied().take(UPDATES_MAX.min(self.free.len() + self.idle.len())));
             kept.extend(&wanted);

@@ -78,7 +78,8 @@ impl Client {
     /// The request has failed, or its reply did not arrive.
     pub fn call(self, request: Request, on_progress: &mut dyn FnMut(Progress)) -> Result<Reply, ClientError> {
         let timeout_ms = self.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        let (start, limit) = (Instant::now(), self.timeout.map(|timeout| timeout.saturating_add(TIMEOUT_MARGIN)));
+        let start = Instant::now();
+        let limit = self.timeout.map(|timeout| timeout.saturating_add(TIMEOUT_MARGIN));
         self.stream.set_write_timeout(limit)?;
         (&self.stream).write_all(&encode(&Call { request, timeout_ms }))?;
         let mut reader = BufReader::new(&self.stream);

@@ -52,7 +52,9 @@ impl BackedUpVolume {
 
     /// Reads all images, and fails if the volume needs a damaged part. Returns a warning for each image with other damage.
     pub(super) fn verify(&mut self) -> Result<Vec<String>> {
-        let (mut first, mut count, mut warnings) = (None, 0_u64, Vec::new());
+        let mut first = None;
+        let mut count = 0_u64;
+        let mut warnings = Vec::new();
         let scanned = self.scan(&mut |piece| {
             match piece {
                 Piece::Bad(place, bad) => {
@@ -92,10 +94,12 @@ impl BackedUpVolume {
 
     fn scan_table(&mut self, table: u64, visit: &mut dyn FnMut(Piece<'_>) -> Result<()>) -> Result<()> {
         // For each cluster that an image has decided: whether it was written, as opposed to being zero.
-        let (mut has_data, size) = (vec![None; TABLE_CLUSTERS as usize], self.bytes);
+        let mut has_data = vec![None; TABLE_CLUSTERS as usize];
+        let size = self.bytes;
         for (place, reader) in &mut self.images {
             let scanned = reader.scan(table, &mut |number, data| {
-                let (at, decided) = (number * CLUSTER_BYTES, &mut has_data[(number % TABLE_CLUSTERS) as usize]);
+                let at = number * CLUSTER_BYTES;
+                let decided = &mut has_data[(number % TABLE_CLUSTERS) as usize];
                 let is_needed =
                     at < size && decided.is_none() && *decided.insert(!data.as_ref().is_ok_and(Vec::is_empty));
                 match (data, is_needed) {

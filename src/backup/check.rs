@@ -28,7 +28,8 @@ pub fn latest_at(location: &Path) -> Result<Vec<Entry>> {
 
 /// The problem of a volume whose schedule writes to `scheduled`, if that is `location` and the check has `found` nothing of it.
 pub fn missing_volume(location: &Path, found: &[Entry], volume: &str, scheduled: &str) -> Option<Entry> {
-    let (checked, scheduled) = (Location::parse(location).ok()?.absolute(), Location::parse(scheduled.as_ref()).ok()?);
+    let checked = Location::parse(location).ok()?.absolute();
+    let scheduled = Location::parse(scheduled.as_ref()).ok()?;
     // The directory of the schedule is not resolved, because it may be on other storage that hangs.
     let is_same = checked == scheduled || location.canonicalize().is_ok_and(|it| Location::Directory(it) == scheduled);
     let expected = checked.join(volume).to_string();

@@ -78,7 +78,8 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         }
         _ => {}
     }
-    let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
+    let name = &status.name;
+    let is_current = status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate);
     let mut identity = fetch_identity(daemon, name)?;
     ensure!(
         is_current || identity.is_multi_copy != Some(true) || job.snapshot.is_some(),
@@ -159,7 +160,8 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
 /// Whether the job may still delete old backups. If not, reports why.
 fn confirm_keep(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> bool {
     let Some(keep) = job.keep.filter(|_| job.is_scheduled) else { return true };
-    let (name, location) = (&job.resource, job.directory.display().to_string());
+    let name = &job.resource;
+    let location = job.directory.display().to_string();
     let Err(why) = daemon.step(name, Step::ConfirmKeep { location, keep }) else { return true };
     report(Output::Summary(format!("{name}: --keep deletes nothing this time: {why:#}")));
     false
@@ -181,7 +183,8 @@ impl Run<'_> {
         let Self { daemon, status, to: Destination { identity, directory, .. }, .. } = self;
         let known = tracked_checkpoints(daemon, &status.name)?;
         let next = NextBackup::plan(&self.to, &known, is_full)?;
-        let (last, parent) = (next.last_checkpoint(), next.since());
+        let last = next.last_checkpoint();
+        let parent = next.since();
         let mut abandoned = directory.store.abandoned_checkpoints(&*directory.contents()?);
         // The next attempt to upload a snapshot needs its checkpoint.
         abandoned.retain(|id| !identity.snapshots.values().any(|it| *it == id.0));
@@ -285,7 +288,8 @@ impl Run<'_> {
 
     /// Reports a new backup to the operator and to the cluster.
     fn announce(&self, &Written { id, checkpoint: CheckpointId(checkpoint), bytes_read }: &Written, kind: &str) {
-        let (place, volume_id) = (self.to.directory.backup_dir(id), self.to.identity.volume_id);
+        let place = self.to.directory.backup_dir(id);
+        let volume_id = self.to.identity.volume_id;
         (self.report)(Output::Summary(format!("{}: {kind}, {} KiB read", place, bytes_read >> 10)));
         let taken =
             BackupSummary { location: place.absolute().to_string(), checkpoint, volume_id, ..BackupSummary::default() };

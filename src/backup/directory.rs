@@ -164,8 +164,10 @@ impl BackupDirectory {
     /// Checks the headers of one backup, and returns them with their volumes.
     pub(super) fn headers(&self, id: BackupId) -> Result<Vec<(u16, Header)>> {
         let headers = self.volumes(id)?.into_iter().map(|volume| Ok((volume, self.header(id, volume)?)));
-        let (dir, headers) = (self.backup_dir(id), headers.collect::<Result<Vec<_>>>()?);
-        let (all, checkpoint) = (headers[0].1.label.volumes, headers[0].1.label.checkpoint);
+        let dir = self.backup_dir(id);
+        let headers = headers.collect::<Result<Vec<_>>>()?;
+        let all = headers[0].1.label.volumes;
+        let checkpoint = headers[0].1.label.checkpoint;
         ensure!(headers.len() as u64 == all, "{} has {} of {all} volumes", dir, headers.len());
         let is_same = headers.iter().all(|it| it.1.label.checkpoint == id.tag.map_or(checkpoint, |tag| tag.checkpoint));
         ensure!(is_same, "{} contains a volume of another backup", dir);
@@ -178,7 +180,9 @@ impl BackupDirectory {
     }
 
     fn chain(&self, id: BackupId, volume: u16, header: Header) -> Result<Chain> {
-        let (contents, mut backups, mut label) = (self.contents()?, vec![id], header.label);
+        let contents = self.contents()?;
+        let mut backups = vec![id];
+        let mut label = header.label;
         for number in (0..id.number).rev() {
             let Some(wanted) = label.parent.filter(|_| number > 0) else { break };
             let tagged = contents.with_number(number).filter(|it| it.tag.is_some_and(|tag| tag.checkpoint == wanted));
@@ -204,12 +208,14 @@ impl BackupDirectory {
 
     /// Reads the header of an image, and fails if its file is truncated.
     pub(super) fn header(&self, id: BackupId, volume: u16) -> Result<Header> {
-        let (contents, kind) = (self.contents()?, self.image_kind(id, volume)?);
+        let contents = self.contents()?;
+        let kind = self.image_kind(id, volume)?;
         let key = (id, volume, contents.fingerprint(id));
         if let Some(known) = self.headers.borrow().get(&key) {
             return Ok(known.clone());
         }
-        let (place, is_encrypted) = (self.location.join(&id.path(kind)), kind == FileKind::Volume(volume, ENCRYPTED));
+        let place = self.location.join(&id.path(kind));
+        let is_encrypted = kind == FileKind::Volume(volume, ENCRYPTED);
         let listed =
             contents.file(id, kind).and_then(|it| it.bytes).filter(|_| !is_encrypted || self.identities.is_empty());
         let copy = listed.map(|_| self.copy_of_header(id, volume, is_encrypted)).transpose()?.flatten();
@@ -258,7 +264,8 @@ impl BackupDirectory {
 
     /// Reads an image from the disk, and fails unless it is as it was written. This needs no secret key.
     pub(super) fn verify(&self, id: BackupId, volume: u16) -> Result<()> {
-        let (encryption, kind) = (self.header(id, volume)?.encryption, self.image_kind(id, volume)?);
+        let encryption = self.header(id, volume)?.encryption;
+        let kind = self.image_kind(id, volume)?;
         self.store.drop_cache(&id.path(kind));
         let Some(encryption) = encryption else {
             let (place, mut reader) = self.image(id, volume)?;

@@ -58,7 +58,8 @@ pub(super) fn encode_description(description: &StoredDescription) -> Vec<u8> {
 
 pub(super) fn decode_description(bytes: &[u8]) -> Option<StoredDescription> {
     let mut rest = bytes.strip_prefix(DESCRIPTION_MAGIC)?;
-    let (length, sum) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
+    let length = rest.try_get_u32().ok()?;
+    let sum = rest.try_get_u32().ok()?;
     serde_json::from_slice(rest.get(..length as usize).filter(|json| crc32c(json) == sum)?).ok()
 }
 

@@ -70,7 +70,8 @@ impl NewImage<'_> {
     }
 
     fn header(&self, file_bytes: u64, encryption: Option<Encryption>) -> Header {
-        let (origin, description) = (Some(self.origin.clone()), Some(self.description.clone()));
+        let origin = Some(self.origin.clone());
+        let description = Some(self.description.clone());
         Header { label: self.label, origin, description, file_bytes, encryption }
     }
 

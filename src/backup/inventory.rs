@@ -100,7 +100,8 @@ impl Inventory {
         let IndexEntry { label, origin, history, is_registered, .. } = entry;
         let mut near = self.readable.iter().rev().take_while(|it| it.id.number + 1 >= id.number);
         let parent = near.find(|it| it.id.number < id.number && label.parent == Some(it.label.checkpoint));
-        let (series, is_full) = (parent.map_or(label.checkpoint, |it| it.origin.series), label.parent.is_none());
+        let series = parent.map_or(label.checkpoint, |it| it.origin.series);
+        let is_full = label.parent.is_none();
         self.readable.push(ListedBackup {
             id,
             label,
@@ -257,7 +258,8 @@ impl Inventory {
     /// The backups, oldest first, of the resource that has this identity and tracks the changes since `checkpoints`.
     pub(super) fn of_resource(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
         let current = Origin::new(0, identity);
-        let (mut proven, mut contradicted) = (BTreeSet::new(), BTreeSet::new());
+        let mut proven = BTreeSet::new();
+        let mut contradicted = BTreeSet::new();
         for ListedBackup { label, origin, .. } in &self.readable {
             if origin.contradicts(&current) {
                 contradicted.insert(origin.series);

@@ -102,7 +102,8 @@ mod tests {
         let stored = include_bytes!(
             "../../tests/compat/fixtures/bucket-backups/vault/data/000003/manifest.6b391f65c478bdb10822668c.in"
         );
-        let (headers, index) = (read_headers(&mut &stored[..]).unwrap(), read_index(&mut &stored[..]).unwrap());
+        let headers = read_headers(&mut &stored[..]).unwrap();
+        let index = read_index(&mut &stored[..]).unwrap();
         assert_eq!(Vec::from_iter(index.keys().map(|it| (it.number, it.tag.is_some()))), [(1, false), (2, true)]);
         assert_eq!(headers[&0].label.parent, index.last_key_value().map(|it| it.1.label.checkpoint));
     }

@@ -54,8 +54,8 @@ impl PinnedMount {
         let path = resolve(path);
         expected.retain(|it| path.starts_with(it) && !self.directory.starts_with(it) && !is_overridden(it));
         let Some(missing) = deepest(expected, &path) else { return Ok(()) };
-        let (missing, file) =
-            (missing.components().as_path().display(), missing.join(OVERRIDE_FILE).display().to_string());
+        let file = missing.join(OVERRIDE_FILE).display().to_string();
+        let missing = missing.components().as_path().display();
         bail!("{missing} is not mounted; mount it, or create the file {file} to write backups to the disk below")
     }
 }

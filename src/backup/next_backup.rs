@@ -72,7 +72,8 @@ pub(super) struct Written {
 impl<'a> NextBackup<'a> {
     /// `known` has the checkpoints since which this node tracks the changes.
     pub(super) fn plan(to: &'a Destination<'a>, known: &[CheckpointId], is_full: bool) -> Result<Self> {
-        let (name, mut inventory) = (&to.identity.description.name, Inventory::read(to.directory)?);
+        let name = &to.identity.description.name;
+        let mut inventory = Inventory::read(to.directory)?;
         if !is_full {
             inventory.check_requests_from(inventory.last_full_number()).context(
                 "no backup was made, because an earlier one could not be read; repeat the command, or add --full",
@@ -179,7 +180,8 @@ impl<'a> NextBackup<'a> {
         let Destination { directory, identity, volumes, recipients, .. } = self.to;
         let tag = Tag { checkpoint: checkpoint.0, random: random_u64()? as u32 };
         let id = BackupId { number: self.number, tag: directory.is_bucket().then_some(tag) };
-        let (place, parent) = (directory.backup_dir(id), self.previous.as_ref().filter(|_| self.is_incremental));
+        let place = directory.backup_dir(id);
+        let parent = self.previous.as_ref().filter(|_| self.is_incremental);
         let series = self.previous.as_ref().map_or(checkpoint.0, |it| it.origin.series);
         let origin = &Origin { restored_from: self.to.restored_from.clone(), ..Origin::new(series, identity) };
         // In a log without series, the first backup after a revert would hide that from the next one if it registered and then failed.
@@ -200,10 +202,12 @@ impl<'a> NextBackup<'a> {
                 "the previous backup was deleted in the meantime; repeat the backup"
             );
         }
-        let (mut headers, mut bytes_read) = (BTreeMap::new(), 0);
+        let mut headers = BTreeMap::new();
+        let mut bytes_read = 0;
         for (index, &volume) in volumes.iter().enumerate() {
             let mut source = open(index).context("no backup was made")?;
-            let (bytes, volumes) = (source.bytes(), volumes.len() as u64);
+            let bytes = source.bytes();
+            let volumes = volumes.len() as u64;
             if directory.is_bucket() && parent.is_none() && bytes > OBJECT_BYTES_MAX {
                 (self.to.report)(Output::Summary(warning!(
                     Cost,

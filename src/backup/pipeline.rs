@@ -81,7 +81,8 @@ impl<'a> Pipeline<'a> {
         only_dirty: bool,
         visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<u64> {
-        let (mut at, mut copied) = (0, 0);
+        let mut at = 0;
+        let mut copied = 0;
         while at < self.connection.bytes {
             let ranges = self.next_extents(only_dirty, &mut at)?;
             copied += self.read_ranges(&ranges, visit)?;
@@ -92,7 +93,10 @@ impl<'a> Pipeline<'a> {
     /// Returns some of the ranges of [`Self::read_extents`] from `at` on, in order, and advances `at` beyond them.
     pub(crate) fn next_extents(&mut self, only_dirty: bool, at: &mut u64) -> Result<Vec<Range<u64>>> {
         let is_wanted = |flags: u32| if only_dirty { flags & 1 != 0 } else { flags & 2 == 0 };
-        let (size, first, mut covered, mut ranges) = (self.connection.bytes, *at, 0, Vec::new());
+        let size = self.connection.bytes;
+        let first = *at;
+        let mut covered = 0;
+        let mut ranges = Vec::new();
         self.submit(|client, cookie, out| {
             client.block_status(cookie, first, QUERY_BYTES.min(size - first) as u32, out)
         });
@@ -118,7 +122,8 @@ impl<'a> Pipeline<'a> {
         let reads = ranges.iter().flat_map(|range| {
             range.clone().step_by(READ_BYTES as usize).map(|from| from..range.end.min(from + READ_BYTES))
         });
-        let (mut unrequested, mut copied) = (reads.clone(), 0);
+        let mut unrequested = reads.clone();
+        let mut copied = 0;
         for (turn, read) in reads.enumerate() {
             for next in unrequested.by_ref().take(if turn == 0 { READS_IN_FLIGHT_MAX } else { 1 }) {
                 self.submit(|client, cookie, out| client.read(cookie, next.start, (next.end - next.start) as u32, out));

@@ -407,7 +407,8 @@ impl<F: Read + Seek> Reader<F> {
 /// Returns the header, the offset of the L1 table and the checksum. Fails if the file is truncated.
 pub(super) fn read_header(file: &mut (impl Read + Seek)) -> io::Result<(Header, u64, u64)> {
     let header = read_at(file, 0, DESCRIPTION.end as u64)?;
-    let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
+    let bytes = (&header[24..]).get_u64();
+    let mut ours = &header[HEADER_BYTES as usize..];
     if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
         return corruption_error(
             "the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it",
@@ -424,7 +425,9 @@ pub(super) fn read_header(file: &mut (impl Read + Seek)) -> io::Result<(Header, 
     if file_bytes < (&header[48..]).get_u64().saturating_add(CLUSTER_BYTES) {
         return corruption_error("it is truncated");
     }
-    let (sum, extension, length) = (ours.get_u64(), ours.get_u32(), ours.get_u32() as usize);
+    let sum = ours.get_u64();
+    let extension = ours.get_u32();
+    let length = ours.get_u32() as usize;
     let origin = ours.get(..length).filter(|_| extension == ORIGIN_EXTENSION).and_then(Origin::decode);
     let (description, restored_from) =
         decode_description(&header[DESCRIPTION]).map(|it| (it.description, it.restored_from)).unzip();

@@ -88,7 +88,8 @@ impl OpenBackup {
         directory.set_identities(identities);
         // If the limit stays too low, opening a file reports the error.
         let _ = shimai_io::descriptor_limit::raise();
-        let (chains, mut volumes) = (directory.chains(id)?, Vec::new());
+        let chains = directory.chains(id)?;
+        let mut volumes = Vec::new();
         for chain in &chains {
             let images = chain.backups.iter().map(|it| directory.image(*it, chain.volume)).collect::<Result<_>>()?;
             volumes.push(BackedUpVolume { number: chain.volume, bytes: chain.header.label.bytes, images });
@@ -106,7 +107,8 @@ impl OpenBackup {
             return Ok(());
         }
         if let Some(id) = self.directory.known_contents().and_then(|it| it.newest_without_manifest()) {
-            let (newer, chosen) = (self.directory.backup_dir(id), &self.summary.location);
+            let newer = self.directory.backup_dir(id);
+            let chosen = &self.summary.location;
             bail!("the newest backup, {newer}, has no manifest; to restore the one before it, give {chosen}");
         }
         // The backups of the other volume may have another key, so this reads the headers without one.
@@ -274,7 +276,8 @@ impl<'a> Target<'a> {
     ) -> Result<()> {
         // The volume may have grown since the backup, and must not mix two instants.
         self.write_zeroes(volume.bytes..self.pipeline.connection.bytes)?;
-        let (mut allowed, mut has_warned) = (0_u64, permit.target().is_verified);
+        let mut allowed = 0_u64;
+        let mut has_warned = permit.target().is_verified;
         volume.scan(&mut |piece| match piece {
             Piece::Data(at, data) => {
                 if allowed == 0 {
@@ -321,7 +324,8 @@ impl<'a> Target<'a> {
     /// Writes the contents of the export at `uri`, and makes them durable.
     pub fn write_export(&mut self, uri: &str) -> Result<()> {
         let mut source = Pipeline::new(Connection::open_with_context(&uri.parse()?, "base:allocation")?, &drop);
-        let (size, mut done) = (source.connection.bytes, 0);
+        let size = source.connection.bytes;
+        let mut done = 0;
         ensure!(size <= self.pipeline.connection.bytes, "the volume is smaller than its snapshot");
         source.read_extents(false, &mut |at, data| {
             self.write_zeroes(std::mem::replace(&mut done, at + data.len() as u64)..at)?;

@@ -56,7 +56,8 @@ fn make_room(to: &Destination<'_>, keep: u32) -> Result<Option<usize>> {
 /// Deletes old backups after `newest` was written. Fails if it finds a damaged one, after `take_full` has replaced its chain.
 pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn() -> Result<Written>) -> Result<()> {
     let Some(keep) = to.keep else { return Ok(()) };
-    let (name, mut retention) = (&to.identity.description.name, Retention::new(to.directory, keep, to.may_delete));
+    let name = &to.identity.description.name;
+    let mut retention = Retention::new(to.directory, keep, to.may_delete);
     let not_deleted = "the backup is complete, but old ones were not deleted";
     let mut run = |newest: &Written| retention.run(to, newest).context(not_deleted);
     if !run(newest)? {
@@ -117,7 +118,8 @@ impl<'a> Retention<'a> {
 
     /// Returns false if `newest` has turned out not to be restorable.
     fn run(&mut self, to: &Destination<'_>, newest: &Written) -> Result<bool> {
-        let (name, mut inventory) = (&to.identity.description.name, Inventory::read(self.backup_dir)?);
+        let name = &to.identity.description.name;
+        let mut inventory = Inventory::read(self.backup_dir)?;
         inventory.check_requests_from(0)?;
         let (own, earlier) = inventory.by_history(to.identity, &[newest.checkpoint]);
         if let Some(newer) = newer_than_last_snapshot(self.backup_dir, &own)?.map(|it| format_ranges([it])) {
@@ -192,7 +194,8 @@ impl<'a> Retention<'a> {
             |id: &BackupId| id.number < first_needed && last_other.is_none_or(|it| it.number < id.number);
         let leftovers = contents.unfinished().filter(|id| !obsolete.is_empty() && is_own_leftover(id));
         let successor = self.oldest_kept(own).filter(|it| self.verified.contains(&it.id));
-        let (mut deleted, mut staying) = (0, Vec::<BackupId>::new());
+        let mut deleted = 0;
+        let mut staying = Vec::<BackupId>::new();
         let chain_of = |id| find(own, id).and_then(|it| it.chain_start);
         for id in obsolete.iter().map(|it| it.id).chain(leftovers) {
             let may_share_chain = |other| chain_of(other).is_none_or(|start| Some(start) == chain_of(id));

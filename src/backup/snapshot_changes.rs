@@ -22,7 +22,9 @@ impl Changes {
         let mut ranges = Vec::new();
         for id in checkpoints {
             let connection = Connection::open_with_context(export, &format!("qemu:dirty-bitmap:{id}"))?;
-            let (size, mut pipeline, mut at) = (connection.bytes, Pipeline::new(connection, &drop), 0);
+            let size = connection.bytes;
+            let mut pipeline = Pipeline::new(connection, &drop);
+            let mut at = 0;
             while at < size {
                 ranges.extend(pipeline.next_extents(true, &mut at)?);
             }

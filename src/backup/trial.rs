@@ -21,7 +21,8 @@ pub(super) fn run(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Result
     // An earlier backup may have created the volume's directory as another user.
     let own = Some(job.directory.join(&job.resource)).filter(|it| shimai_io::files::may_exist(it));
     let path = own.as_ref().unwrap_or(&job.directory).canonicalize()?;
-    let (directory, mount) = (path.display(), mount_check::check(daemon, &Location::Directory(path.clone()))?);
+    let directory = path.display();
+    let mount = mount_check::check(daemon, &Location::Directory(path.clone()))?;
     if let Some(mount) = &mount {
         mount.check_has(&path, job.expected_mounts.clone())?;
         ensure!(
@@ -46,7 +47,8 @@ fn write_and_read(directory: &Path) -> Result<()> {
     let _lock = Lock::on_file(&directory.join("lock"), Duration::ZERO).map_err(io::Error::from).context("flock")?;
     let [partial, complete] = ["partial", "complete"].map(|name| directory.join(name));
     fs::create_dir(&partial)?;
-    let (file, mut data) = (File::create_new(partial.join("data"))?, vec![1; TRIAL_BYTES]);
+    let file = File::create_new(partial.join("data"))?;
+    let mut data = vec![1; TRIAL_BYTES];
     file.write_all_at(&data, 0)?;
     data[0] = 2;
     file.write_all_at(&data[..1], 0)?;

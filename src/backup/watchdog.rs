@@ -28,10 +28,14 @@ impl OpenCheckpoint {
 /// Takes a backup from the node of `daemon`, if `check` accepts its location. The process must exit after an error, because
 /// the backup's thread may still exist.
 pub fn take(daemon: &Daemon, job: &Job, check: fn(&Location) -> Result<()>, report: &dyn Fn(Output)) -> Result<()> {
-    let (location, open) = (Location::parse(&job.directory)?, OpenCheckpoint::default());
+    let location = Location::parse(&job.directory)?;
+    let open = OpenCheckpoint::default();
     let (sender, outputs) = mpsc::channel();
     let worker = std::thread::Builder::new().name("backup".into()).spawn({
-        let (daemon, job, location, open) = (daemon.clone(), job.clone(), location.clone(), open.clone());
+        let daemon = daemon.clone();
+        let job = job.clone();
+        let location = location.clone();
+        let open = open.clone();
         move || {
             check(&location)?;
             let report = &|output| drop(sender.send(output));
@@ -48,7 +52,8 @@ pub fn take(daemon: &Daemon, job: &Job, check: fn(&Location) -> Result<()>, repo
     })?;
     let seconds = job.stall_seconds.unwrap_or(STALL_SECONDS_DEFAULT);
     // Counting the waits ignores the time for which the process was stopped.
-    let (mut idle_seconds, mut count) = (0, activity::count());
+    let mut idle_seconds = 0;
+    let mut count = activity::count();
     while idle_seconds < seconds {
         match outputs.recv_timeout(Duration::from_secs(1)) {
             Ok(output) => report(output),
@@ -84,7 +89,8 @@ pub(super) fn run_watched<T>(
     std::thread::scope(|scope| -> Result<T> {
         let (_running, ended) = mpsc::channel::<()>();
         std::thread::Builder::new().name("watchdog".into()).spawn_scoped(scope, move || {
-            let (mut idle_checks, mut count) = (0, progress());
+            let mut idle_checks = 0;
+            let mut count = progress();
             while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 let before = std::mem::replace(&mut count, progress());
                 idle_checks = if before == count { idle_checks + 1 } else { 0 };

@@ -117,7 +117,8 @@ mod tests {
             marks in vec((0..400u64, 1..150u64), 0..4), known in 0..500u64, from in 0..400u64, count in 1..400u64,
         ) {
             let byte = |half: u64| (2 * PAGE_BITS - 200 + half) * GRANULE_BYTES / 2;
-            let (mut source, mut changes) = (Changes::new(u64::MAX), Changes::new(byte(known)));
+            let mut source = Changes::new(u64::MAX);
+            let mut changes = Changes::new(byte(known));
             marks.iter().for_each(|(at, halves)| source.mark(byte(*at)..byte(at + halves)));
             source.pages(0).for_each(|(number, page)| changes.merge(number, page));
             let runs: Vec<_> = changes.within(byte(from)..byte(from + count)).collect();

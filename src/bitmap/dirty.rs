@@ -23,7 +23,8 @@ impl DirtyPages {
     }
 
     pub(super) fn mark(&mut self, page: usize) {
-        let (word, bit) = (&mut self.marks[page / 64], 1 << (page % 64));
+        let word = &mut self.marks[page / 64];
+        let bit = 1 << (page % 64);
         self.count += usize::from(*word & bit == 0);
         *word |= bit;
     }

@@ -64,8 +64,10 @@ impl Bitmap {
         if first.0 >= end {
             return 0;
         }
-        let (first_word, last_word) = ((first.0 / WORD_BITS) as usize, ((end - 1) / WORD_BITS) as usize);
-        let (first_mask, last_mask) = (u64::MAX << (first.0 % WORD_BITS), tail_mask(end));
+        let first_word = (first.0 / WORD_BITS) as usize;
+        let last_word = ((end - 1) / WORD_BITS) as usize;
+        let first_mask = u64::MAX << (first.0 % WORD_BITS);
+        let last_mask = tail_mask(end);
         let mut changed = 0;
         let mut index = first_word;
         while index <= last_word {
@@ -90,7 +92,8 @@ impl Bitmap {
         if words.start != index || bits.start < first || bits.end > end {
             return None;
         }
-        let (chunk, size) = (index / CHUNK_WORDS, bits.end - bits.start);
+        let chunk = index / CHUNK_WORDS;
+        let size = bits.end - bits.start;
         match (set, self.counts[slot].chunk(chunk)) {
             (true, count) if count == size => return Some((words.end, 0)),
             (false, 0) => return Some((words.end, 0)),

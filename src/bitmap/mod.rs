@@ -89,7 +89,8 @@ impl Bitmap {
             }
         }
         self.blocks = blocks;
-        let (words, pages) = (self.words(), page::count(blocks, self.stored_slots));
+        let words = self.words();
+        let pages = page::count(blocks, self.stored_slots);
         for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {
             reserve(bits, words);
             bits.resize(words, 0);

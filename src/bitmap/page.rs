@@ -54,7 +54,8 @@ pub(super) fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; PAGE_BYT
         return pairs.for_each(|(bytes, word)| *bytes = word.to_le_bytes());
     }
     for (area_word, bytes) in (page * PAGE_WORDS..).zip(out.chunks_exact_mut(4)) {
-        let (word, slot) = (area_word / slots.len(), area_word % slots.len());
+        let word = area_word / slots.len();
+        let slot = area_word % slots.len();
         let pair = slots[slot].get(word / 2).copied().unwrap_or(0);
         bytes.copy_from_slice(&((pair >> (word % 2 * 32)) as u32).to_le_bytes());
     }
@@ -76,7 +77,8 @@ pub(super) fn decode_page(page: usize, bytes: &[u8; PAGE_BYTES], slots: &mut [Ve
         return pairs.for_each(|(bytes, word)| *word = u64::from_le_bytes(*bytes));
     }
     for (area_word, bytes) in (page * PAGE_WORDS..).zip(bytes.chunks_exact(4)) {
-        let (word, slot) = (area_word / slots.len(), area_word % slots.len());
+        let word = area_word / slots.len();
+        let slot = area_word % slots.len();
         let half = u32::from_le_bytes(bytes.try_into().expect("chunks of four bytes"));
         if let Some(pair) = slots[slot].get_mut(word / 2) {
             let shift = word % 2 * 32;

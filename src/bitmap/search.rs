@@ -29,8 +29,10 @@ impl Bitmap {
             return 0;
         }
         let bits = &self.words[slot];
-        let (first_word, last_word) = ((first.0 / WORD_BITS) as usize, ((end - 1) / WORD_BITS) as usize);
-        let (first_mask, last_mask) = (u64::MAX << (first.0 % WORD_BITS), tail_mask(end));
+        let first_word = (first.0 / WORD_BITS) as usize;
+        let last_word = ((end - 1) / WORD_BITS) as usize;
+        let first_mask = u64::MAX << (first.0 % WORD_BITS);
+        let last_mask = tail_mask(end);
         if first_word == last_word {
             return (bits[first_word] & first_mask & last_mask).count_ones().into();
         }
@@ -42,7 +44,8 @@ impl Bitmap {
     /// 10,000.
     #[must_use]
     pub fn ranges(&self, slot: usize, most: usize) -> (Vec<(BlockIndex, BlockIndex)>, u64) {
-        let (mut ranges, mut from) = (Vec::new(), BlockIndex(0));
+        let mut ranges = Vec::new();
+        let mut from = BlockIndex(0);
         while ranges.len() < most
             && let Some(first) = self.next_set(slot, from)
         {
@@ -55,7 +58,8 @@ impl Bitmap {
 
     /// Counts the runs of set bits. May stop once it has reached `limit`.
     fn count_ranges(&self, slot: usize, limit: u64) -> u64 {
-        let (mut ranges, mut last_bit) = (0, 0);
+        let mut ranges = 0;
+        let mut last_bit = 0;
         for (chunk, words) in self.words[slot].chunks(CHUNK_WORDS).enumerate() {
             if ranges >= limit {
                 break;
@@ -75,11 +79,13 @@ impl Bitmap {
     /// Set bits in the words `first..end`, whole chunks by their tally.
     fn count_words(&self, slot: usize, first: usize, end: usize) -> u64 {
         let bits = &self.words[slot];
-        let (first_chunk, end_chunk) = (first.div_ceil(CHUNK_WORDS), end / CHUNK_WORDS);
+        let first_chunk = first.div_ceil(CHUNK_WORDS);
+        let end_chunk = end / CHUNK_WORDS;
         if first_chunk >= end_chunk {
             return count_ones(&bits[first..end]);
         }
-        let (head, tail) = (&bits[first..first_chunk * CHUNK_WORDS], &bits[end_chunk * CHUNK_WORDS..end]);
+        let head = &bits[first..first_chunk * CHUNK_WORDS];
+        let tail = &bits[end_chunk * CHUNK_WORDS..end];
         count_ones(head) + self.counts[slot].chunks(first_chunk..end_chunk) + count_ones(tail)
     }
 
@@ -89,7 +95,8 @@ impl Bitmap {
         if from.0 >= self.blocks {
             return None;
         }
-        let (bits, tally) = (&self.words[slot], &self.counts[slot]);
+        let bits = &self.words[slot];
+        let tally = &self.counts[slot];
         let mut index = (from.0 / WORD_BITS) as usize;
         let mut wanted = (bits[index] ^ skip_word) & u64::MAX << (from.0 % WORD_BITS);
         while wanted == 0 {

@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn shared_slots_are_stored_as_their_union() {
         for stored in 1..=3 {
-            let (mut bitmap, mut disk) = (Bitmap::new(BLOCKS, stored), Bitmap::new(BLOCKS, stored));
+            let mut bitmap = Bitmap::new(BLOCKS, stored);
+            let mut disk = Bitmap::new(BLOCKS, stored);
             bitmap.regroup(&[None; 4], true);
             // With three stored slots, the words of block 10,912 lie in two pages.
             [(0, 5), (3, 10_912), (2, BLOCKS - 1), (1, 5)]
@@ -114,7 +115,8 @@ mod tests {
 
     #[test]
     fn regroup_keeps_named_slots_and_gives_new_ones_the_union() {
-        let (mut bitmap, mut disk) = (Bitmap::new(BLOCKS, 2), Bitmap::new(BLOCKS, 2));
+        let mut bitmap = Bitmap::new(BLOCKS, 2);
+        let mut disk = Bitmap::new(BLOCKS, 2);
         set(&mut bitmap, 0, 1);
         set(&mut bitmap, 1, 2);
         bitmap.regroup(&[Some(1), None, Some(0)], true);

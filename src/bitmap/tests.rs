@@ -44,7 +44,8 @@ impl Oracle {
     fn assert_searches_match(&self, bitmap: &Bitmap, slot: usize, from: usize, end: usize) {
         let bits = &self.bits[slot];
         let find = |value| (from..bits.len()).find(|&block| bits[block] == value).map(|block| BlockIndex(block as u64));
-        let (first, last) = (BlockIndex(from as u64), BlockIndex(end as u64));
+        let first = BlockIndex(from as u64);
+        let last = BlockIndex(end as u64);
         assert_eq!(bitmap.next_set(slot, first), find(true));
         assert_eq!(bitmap.next_clear(slot, first), find(false));
         let counted = (from..end.min(bits.len())).filter(|&block| bits[block]).count();
@@ -71,7 +72,8 @@ enum Operation {
 }
 
 fn operation(blocks: u64, slots: usize) -> impl Strategy<Value = Operation> {
-    let (slot, first) = (0..slots, 0..blocks + 70);
+    let slot = 0..slots;
+    let first = 0..blocks + 70;
     let length = prop_oneof![0..130u64, 0..blocks + 10];
     prop_oneof![
         4 => (slot.clone(), first.clone(), length.clone(), any::<bool>())
@@ -91,7 +93,8 @@ fn operation(blocks: u64, slots: usize) -> impl Strategy<Value = Operation> {
 fn perform(bitmap: &mut Bitmap, oracle: &mut Oracle, operation: Operation) {
     match operation {
         Operation::Edit { slot, first, length, value } => {
-            let (start, end) = (BlockIndex(first), BlockIndex(first + length));
+            let start = BlockIndex(first);
+            let end = BlockIndex(first + length);
             let changed = if value { bitmap.set_range(slot, start, end) } else { bitmap.clear_range(slot, start, end) };
             assert_eq!(changed, oracle.edit(slot, first as usize, (first + length) as usize, value));
         }
@@ -160,7 +163,8 @@ proptest! {
                 (Just(blocks), Just(slots), prop::collection::vec(operation(blocks, slots), 1..12))
             }),
     ) {
-        let (mut bitmap, mut oracle) = (Bitmap::new(blocks, slots), Oracle::new(blocks as usize, slots));
+        let mut bitmap = Bitmap::new(blocks, slots);
+        let mut oracle = Oracle::new(blocks as usize, slots);
         for operation in operations {
             perform(&mut bitmap, &mut oracle, operation);
         }

@@ -114,7 +114,8 @@ impl Io {
 
     /// The same operation on a part of its bytes. `None` if the part is empty.
     pub fn part(&self, part: Range<u64>) -> Option<Self> {
-        let (length, mut io) = (part.end.checked_sub(part.start).filter(|length| *length > 0)?, self.clone());
+        let length = part.end.checked_sub(part.start).filter(|length| *length > 0)?;
+        let mut io = self.clone();
         match &mut io {
             Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => (*offset, *bytes) = (part.start, length),
             Self::Write { offset, payload, .. } => {
@@ -128,7 +129,8 @@ impl Io {
     /// Extends the operation to include `range`. A write gets zeroes there.
     pub(super) fn extend_to(&mut self, range: &Range<u64>) {
         let old = self.bytes();
-        let (start, end) = (old.start.min(range.start), old.end.max(range.end));
+        let start = old.start.min(range.start);
+        let end = old.end.max(range.end);
         match self {
             Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => (*offset, *bytes) = (start, end - start),
             Self::Write { offset, payload, .. } => {

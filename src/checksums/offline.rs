@@ -152,14 +152,16 @@ impl TableWriter {
 
     /// Sets the first entries of a region, once. Returns an offset and the bytes to write there, if the region needs any.
     pub fn region(&mut self, region: u64, entries: &[Entry]) -> Option<(u64, Vec<u8>)> {
-        let (record, blocks) = (self.records.get_mut(region as usize)?, self.anchor.blocks_of_region(region));
+        let record = self.records.get_mut(region as usize)?;
+        let blocks = self.anchor.blocks_of_region(region);
         let entries = &entries[..entries.len().min((blocks.end - blocks.start) as usize)];
         let zero_blocks = entries.iter().take_while(|entry| **entry == Entry::Sure(ZERO_CRC)).count();
         if entries[zero_blocks..].iter().all(|entry| *entry == Entry::Unknown) {
             *record = Record::Blank { zero_blocks: zero_blocks as u16 };
             return None;
         }
-        let (mut bytes, mut digest) = (Vec::new(), 0_u32);
+        let mut bytes = Vec::new();
+        let mut digest = 0_u32;
         for number in self.anchor.geometry.pages_of_region(region) {
             let (mut page, _) = Page::decode(&self.anchor, number, &[], 0);
             page.update(&blocks, |block, unknown| *entries.get((block - blocks.start) as usize).unwrap_or(&unknown));

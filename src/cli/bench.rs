@@ -121,7 +121,8 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
         std::thread::spawn(move || worker(connection, &options, number, seed.wrapping_add(number << 32)))
     };
     let workers: Vec<_> = (0..).zip(connections).map(begin).collect();
-    let (mut all, mut ended) = (StatsByType::default(), started);
+    let mut all = StatsByType::default();
+    let mut ended = started;
     for worker in workers {
         let (stats_by_type, last_reply) =
             worker.join().map_err(|_| anyhow::anyhow!("a connection's thread panicked"))??;

@@ -78,7 +78,8 @@ fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<S
 
 /// Warns of a blank disk of a catalog volume. Unlike a new resource of a `.res` file, that never needs a first forced promotion.
 fn unfilled_disk_warning(common: &Common, status: &ResourceStatus) -> Option<String> {
-    let (name, node) = (&status.name, &status.node_name);
+    let name = &status.name;
+    let node = &status.node_name;
     let is_unfilled = status.is_granted
         && status.role != Role::Primary
         && status.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent)
@@ -184,7 +185,8 @@ fn force_warning(
     about: &SplitBrainVolume,
     now: Duration,
 ) -> Option<String> {
-    let (node, number) = (&status.node_name, volume.number);
+    let node = &status.node_name;
+    let number = volume.number;
     let peer = status.peers.first()?;
     let theirs = peer.volume(number)?;
     let is_connected = theirs.replication >= ConnectionState::Connected;

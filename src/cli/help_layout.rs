@@ -166,7 +166,8 @@ pub(super) fn topic(language: Language, program: Command, topic: &str) -> Option
     if ![ALL, DRBD, PCS].contains(&topic) {
         return None;
     }
-    let (program, mut template) = (translate_help(language, program), HEADER.to_owned());
+    let program = translate_help(language, program);
+    let mut template = HEADER.to_owned();
     template.extend(groups_of(language, &program, topic).into_iter().map(|(title, group)| section(&title, group)));
     if topic == ALL {
         template += &[&heading("Options"), "{options}\n\n"].concat();

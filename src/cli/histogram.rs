@@ -65,7 +65,8 @@ mod tests {
         for (value, end) in
             [(0, 0), (63, 63), (64, 65), (1000, 1007), ((1 << 20) - 1, (1 << 20) - 1), (1 << 50, (33 << 45) - 1)]
         {
-            let (mut histogram, mut slow) = (Histogram::default(), Histogram::default());
+            let mut histogram = Histogram::default();
+            let mut slow = Histogram::default();
             assert_eq!(histogram.percentile(50.0), Duration::ZERO);
             histogram.add(Duration::from_nanos(value));
             slow.add(Duration::MAX);

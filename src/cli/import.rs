@@ -39,8 +39,10 @@ pub struct Import {
 }
 
 pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
-    let (mut importer, mut volumes, mut hosts, mut others) =
-        (Importer::default(), String::new(), Vec::new(), Vec::new());
+    let mut importer = Importer::default();
+    let mut volumes = String::new();
+    let mut hosts = Vec::new();
+    let mut others = Vec::new();
     for file in &options.files {
         let unreadable = || format!("cannot read {file}");
         let decoded = decode(&files::read(file).with_context(unreadable)?);

@@ -65,7 +65,8 @@ fn report(subject: &str, failure: Response, kind: Option<ErrorKind>) -> u8 {
 
 /// Prints the object that the daemon sends in parts, and returns the exit code.
 pub(super) fn print_reply(mut reply: ResponseStream, subject: &str) -> anyhow::Result<u8> {
-    let (mut text, mut failure) = (String::new(), None);
+    let mut text = String::new();
+    let mut failure = None;
     while let Some(response) = reply.next_response()? {
         match response {
             Response::Text(part) => text += &part,

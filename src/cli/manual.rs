@@ -51,7 +51,8 @@ fn man(command: &Command) -> Man {
 }
 
 fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
-    let (page, mut text) = (man(command), Vec::new());
+    let page = man(command);
+    let mut text = Vec::new();
     if command.get_name() != "shimai" {
         page.render(&mut text)?;
         let name = command.get_display_name().and_then(|name| name.strip_prefix("shimai-"));

@@ -135,7 +135,8 @@ fn lock(device: &NbdDevice) -> anyhow::Result<Lock> {
 /// Opens the export, retrying until the timeout `timeout`. Refusals are retried too, because a node refuses clients
 /// until it is promoted.
 fn open_with_retries(address: &ExportAddress, device: &NbdDevice, timeout: Duration) -> anyhow::Result<NbdConnection> {
-    let (started, mut last_message) = (Instant::now(), String::new());
+    let started = Instant::now();
+    let mut last_message = String::new();
     loop {
         match open(address, device, 0) {
             Err(error) if started.elapsed() < timeout => {

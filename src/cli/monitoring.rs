@@ -153,8 +153,8 @@ fn report_for_check(common: &Common, resource: &str) -> anyhow::Result<NodeView>
 }
 
 fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) -> anyhow::Result<NodeView> {
-    let (request, timeout) =
-        (Request::new(Verb::Report, resource), common.timeout.map_or(timeout, Duration::from_secs));
+    let request = Request::new(Verb::Report, resource);
+    let timeout = common.timeout.map_or(timeout, Duration::from_secs);
     let mut json = String::new();
     for response in collect_responses(&common.socket(), request, timeout)? {
         if let Response::Text(part) = response {
@@ -180,7 +180,8 @@ fn update_track_file(path: &Path, evaluate: impl Fn() -> Option<String>) -> anyh
 
 /// Runs `top`. It does not change terminal modes, so nothing needs restoring on exit.
 fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
-    let (mut out, mut screen) = (io::stdout(), Screen::default());
+    let mut out = io::stdout();
+    let mut screen = Screen::default();
     loop {
         let (lines, exit) = match report(common) {
             Ok(view) => (screen.draw(&view), (!view.findings.is_empty()).into()),
@@ -231,7 +232,8 @@ fn wrap_line(mut line: &str, columns: usize) -> Vec<String> {
 
 /// Serves snmpd's `pass_persist` protocol. The report is cached briefly, so that the many requests of a walk share one.
 fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
-    let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<NodeView>, Instant)>);
+    let mut lines = io::stdin().lines().map_while(Result::ok);
+    let mut known = None::<(Option<NodeView>, Instant)>;
     while let Some(verb) = lines.next() {
         match verb.as_str() {
             "PING" => emit!("PONG"),

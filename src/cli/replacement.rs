@@ -107,7 +107,8 @@ pub(super) fn guard(common: &Common, limit: Duration) -> anyhow::Result<u8> {
 /// Fails if there is a device. The daemon does not report one that was failed before it started.
 fn report_failed(device: Option<&KernelDevice>) -> anyhow::Result<u8> {
     let Some(device) = device else { return Ok(0) };
-    let (resource, volume) = (&device.target.resource, device.target.volume);
+    let resource = &device.target.resource;
+    let volume = device.target.volume;
     anyhow::bail!("the block device of {resource}/{volume} has failed; unmount it and attach it again")
 }
 
@@ -123,8 +124,10 @@ fn wait(
     step: &ReplacementStep,
     may_return: impl Fn(Duration) -> bool,
 ) -> Result<Result<bool, Response>, ClientError> {
-    let (began, limit) = (Instant::now(), common.deadline(true));
-    let (mut has_waited, mut was_expected) = (false, true);
+    let began = Instant::now();
+    let limit = common.deadline(true);
+    let mut has_waited = false;
+    let mut was_expected = true;
     loop {
         let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).max(POLL_INTERVAL));
         match request(common, step, left) {

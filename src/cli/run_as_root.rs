@@ -46,7 +46,8 @@ pub(super) fn run_as_root(common: &Common) -> anyhow::Result<u8> {
 
 /// Creates the link to `/dev/null` that masks a drop-in. Returns false if it exists.
 fn mask(path: &Path) -> anyhow::Result<bool> {
-    let (null, file) = (Path::new("/dev/null"), path.display());
+    let null = Path::new("/dev/null");
+    let file = path.display();
     if fs::read_link(path).is_ok_and(|target| target == null) {
         return Ok(false);
     }
@@ -71,7 +72,8 @@ fn property(name: &str) -> anyhow::Result<String> {
 /// Runs `systemctl` and returns its output.
 fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new("systemctl").args(arguments).output().context("cannot run systemctl")?;
-    let (command, error) = (arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim().to_owned());
+    let command = arguments.join(" ");
+    let error = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     ensure!(output.status.success(), "`systemctl {command}` failed: {error}");
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -25,7 +25,8 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Runs `status --watch`. Returns only if writing to standard output fails.
 pub(super) fn watch(arguments: &Arguments, request: &Request) -> anyhow::Result<u8> {
-    let (mut out, mut shown) = (io::stdout(), None);
+    let mut out = io::stdout();
+    let mut shown = None;
     loop {
         let status_text =
             fetch_status(arguments, request).unwrap_or_else(|error| translated(&format!("No status: {error}\n")));

@@ -36,8 +36,10 @@ enum Verdict {
 
 /// Runs the command and returns its exit code.
 pub(super) fn wait(common: &Common, name: Option<&str>) -> u8 {
-    let (start, mut line) = (Instant::now(), ProgressLine::on_stderr(width(std::io::stderr())));
-    let (mut previous, mut count) = (None, 0);
+    let start = Instant::now();
+    let mut line = ProgressLine::on_stderr(width(std::io::stderr()));
+    let mut previous = None;
+    let mut count = 0;
     let verdict = loop {
         let verdict = poll(common, name).unwrap_or_else(|error| Verdict::Waiting(error.to_string()));
         count = if previous.as_ref() == Some(&verdict) { count + 1 } else { 1 };
@@ -117,7 +119,8 @@ fn judge(view: &NodeView, name: Option<&str>) -> Verdict {
         _ => true,
     };
     if let Some(position) = findings.iter().position(counts) {
-        let (earlier, finding) = (&findings[..position], &findings[position]);
+        let earlier = &findings[..position];
+        let finding = &findings[position];
         let chain = earlier.iter().rfind(|it| it.explains(finding)).into_iter().chain([finding]);
         return Verdict::Waiting(Vec::from_iter(chain.map(|it| format!("{}: {}", it.subject, it.fact))).join("; "));
     }

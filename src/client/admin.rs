@@ -188,7 +188,8 @@ fn is_daemon_running(socket: &Path) -> bool {
 /// systems show a different device number there than `stat` does, so a matching inode and process ID also count.
 fn is_lock_of(line: &str, file: &std::fs::Metadata, process: &str) -> bool {
     let arguments: Vec<&str> = line.split_whitespace().collect();
-    let (major, minor) = (nix::sys::stat::major(file.dev()), nix::sys::stat::minor(file.dev()));
+    let major = nix::sys::stat::major(file.dev());
+    let minor = nix::sys::stat::minor(file.dev());
     let inode = file.ino();
     arguments.contains(&format!("{major:02x}:{minor:02x}:{inode}").as_str())
         || arguments.contains(&process) && arguments.iter().any(|argument| argument.ends_with(&format!(":{inode}")))
@@ -347,8 +348,10 @@ mod tests {
     #[test]
     fn lock_on_another_file_is_not_taken_for_the_daemon_lock() {
         let file = tempfile::tempfile().expect("there is room").metadata().expect("it is open");
-        let (device, inode) = (file.dev(), file.ino());
-        let (major, minor) = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
+        let device = file.dev();
+        let inode = file.ino();
+        let major = nix::sys::stat::major(device);
+        let minor = nix::sys::stat::minor(device);
         let line = |process: u32, major: u64, inode: u64| {
             format!("3: FLOCK  ADVISORY  WRITE {process} {major:02x}:{minor:02x}:{inode} 0 EOF")
         };

@@ -153,7 +153,8 @@ impl Connection {
             ServerAddress::Unix(path) => unix::connect(path)?,
             ServerAddress::Tcp(host, port) => connect(host, *port)?.into(),
             ServerAddress::Tls(host, port, directory) => {
-                let (config, flags) = (tls::read_config(directory)?, greeting.split_to(CLIENT_FLAGS_BYTES));
+                let config = tls::read_config(directory)?;
+                let flags = greeting.split_to(CLIENT_FLAGS_BYTES);
                 let (socket, received) = tls::start(connect(host, *port)?, host, config, &flags, timeout)?;
                 client.push(received);
                 socket
@@ -303,7 +304,8 @@ impl Connection {
 pub fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
     let mut addresses = (host, port).to_socket_addrs().with_context(|| format!("{host} has no address"))?;
     let address = addresses.next().with_context(|| format!("{host} has no address"))?;
-    let (started, mut wait) = (Instant::now(), FIRST_CONNECT_TIMEOUT);
+    let started = Instant::now();
+    let mut wait = FIRST_CONNECT_TIMEOUT;
     loop {
         match TcpStream::connect_timeout(&address, wait.min(timeout)) {
             Err(error) if error.kind() == ErrorKind::TimedOut && started.elapsed() < timeout => wait *= 2,

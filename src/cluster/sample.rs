@@ -31,7 +31,9 @@ impl Sample {
     pub(crate) fn new(commands: &str) -> Self {
         let mut sample = Self { state: ClusterState::default(), calls: 0 };
         for (number, node) in [(1, "a"), (2, "b")] {
-            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member = Member { number, kind, addresses, fingerprint, incarnation: Some(INCARNATION) };
             sample.state.members.insert(node.into(), member);
             sample.report(Report::Joined { node: node.into(), daemon: Some(INCARNATION), at: None });
@@ -46,7 +48,8 @@ impl Sample {
     }
 
     pub(crate) fn configure(&mut self, configuration: Configuration) {
-        let (by, description) = (String::new(), String::new());
+        let by = String::new();
+        let description = String::new();
         self.state.revisions =
             vec![Arc::new(Revision { number: 1, at: Timestamp(0), by, sentence: description, configuration })];
     }
@@ -91,7 +94,10 @@ impl Sample {
             told: None,
             peer: None,
         };
-        let (node, service, reason, took) = (node.into(), service.into(), String::new(), Duration::ZERO);
+        let node = node.into();
+        let service = service.into();
+        let reason = String::new();
+        let took = Duration::ZERO;
         let report = Report::Operation {
             node,
             service,

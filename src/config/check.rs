@@ -105,7 +105,8 @@ impl<'a> Checker<'a> {
             if let HostKind::Stacked(lower) = &host.kind
                 && !self.resources.contains(lower.as_str())
             {
-                let (owner, name) = (format!("resource {}", resource.name), lower.clone());
+                let owner = format!("resource {}", resource.name);
+                let name = lower.clone();
                 self.report(&host.place, ConfigErrorKind::Dangling { owner, name, what: "resource to be stacked on" });
             }
             self.check_required(resource, host);
@@ -223,7 +224,8 @@ impl<'a> Checker<'a> {
     fn record_use(&mut self, host: &str, what: String, user: &str, place: &Place) {
         match self.used.get(&(host.to_owned(), what.clone())) {
             Some((other, first)) => {
-                let (other, first) = (other.clone(), first.clone());
+                let other = other.clone();
+                let first = first.clone();
                 self.report(place, ConfigErrorKind::InUse { what, user: user.to_owned(), other, first });
             }
             None => {
@@ -277,7 +279,8 @@ impl<'a> Checker<'a> {
         }
         for host in resource.meshes.iter().flat_map(|mesh| &mesh.hosts) {
             if !is_host(&host.value) {
-                let (owner, name) = ("connection-mesh".to_owned(), host.value.clone());
+                let owner = "connection-mesh".to_owned();
+                let name = host.value.clone();
                 self.report(&host.place, ConfigErrorKind::Dangling { owner, name, what: "host of the resource" });
             }
         }
@@ -293,7 +296,8 @@ impl<'a> Checker<'a> {
         for path in &connection.paths {
             for end in &path.ends {
                 if !is_host(&end.host) {
-                    let (owner, name) = ("connection".to_owned(), end.host.clone());
+                    let owner = "connection".to_owned();
+                    let name = end.host.clone();
                     self.report(&end.place, ConfigErrorKind::Dangling { owner, name, what: "host of the resource" });
                 }
                 let host = resource.hosts.iter().find(|host| host.is_named(&end.host));
@@ -311,7 +315,8 @@ impl<'a> Checker<'a> {
         }
         for (number, _) in &connection.volumes {
             if !volumes.contains(number) {
-                let (owner, name) = ("connection".to_owned(), format!("volume {number}"));
+                let owner = "connection".to_owned();
+                let name = format!("volume {number}");
                 self.report(
                     &connection.place,
                     ConfigErrorKind::Dangling { owner, name, what: "volume of the resource" },

@@ -82,7 +82,9 @@ mod tests {
         let config =
             load("checksums on;", "checksum-disk /c; checksum-cache 1G; scrub-interval off; scrub-rate 2M;").unwrap();
         assert_eq!(on(&config, "b"), ChecksumConfig { is_enabled: true, ..default });
-        let (disk, cache_bytes, scrub_rate) = (Some("/c".into()), Some(1 << 30), Some(2 << 20));
+        let disk = Some("/c".into());
+        let cache_bytes = Some(1 << 30);
+        let scrub_rate = Some(2 << 20);
         assert_eq!(
             on(&config, "a"),
             ChecksumConfig { is_enabled: true, disk, cache_bytes, scrub_interval: None, scrub_rate }

@@ -49,7 +49,8 @@ impl Resource {
 
     /// Refuses the settings of this host that the multi-copy rules do not support.
     pub fn check_multi_copy(&self) -> Result<(), CopySetError> {
-        let (name, host) = (&self.name, &self.me.name);
+        let name = &self.name;
+        let host = &self.me.name;
         if self.peers.len() > MULTI_COPY_PEERS_MAX {
             let count = self.peers.len() + 1;
             return Err(CopySetError::TooManyHosts { name: name.into(), count });
@@ -117,7 +118,8 @@ pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, CopyS
             };
             set.hosts.insert(member.me.name.clone(), host);
         }
-        let (wanted, copies) = (minimum(&members), members.iter().filter(|host| !host.is_diskless()).count());
+        let wanted = minimum(&members);
+        let copies = members.iter().filter(|host| !host.is_diskless()).count();
         shortfalls.push((wanted > copies).then_some(wanted));
         // A number that suits the main site must not keep a smaller site from serving.
         set.minimums.insert(site, u8::try_from(wanted.min(copies)).unwrap_or(u8::MAX));
@@ -156,7 +158,8 @@ fn check_mesh(name: &str, hosts: &[Resource]) -> Result<(), CopySetError> {
     let numbers = |host: &Resource| host.volumes.iter().map(|volume| volume.number).collect::<BTreeSet<_>>();
     for (index, host) in hosts.iter().enumerate() {
         for other in &hosts[index + 1..] {
-            let (first, second) = (&host.me.name, &other.me.name);
+            let first = &host.me.name;
+            let second = &other.me.name;
             if numbers(host) != numbers(other) {
                 return Err(CopySetError::DifferentVolumes {
                     name: name.into(),
@@ -192,7 +195,8 @@ fn sites<'a>(name: &str, hosts: &'a [Resource]) -> Result<Vec<Vec<&'a Resource>>
         for other in &copies {
             let Some(other_site) = site_of.get(&other.me.node_id) else { continue };
             if is_synchronous(host, other) != (*other_site == site) {
-                let (first, second) = (&other.me.name, &host.me.name);
+                let first = &other.me.name;
+                let second = &host.me.name;
                 return Err(CopySetError::MixedProtocols {
                     name: name.into(),
                     first: first.into(),

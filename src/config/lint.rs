@@ -108,7 +108,9 @@ impl Lints<'_> {
     }
 
     fn option(&mut self, line: &OptionLine) {
-        let (name, section, value) = (line.spec.name, line.spec.section, line.value.as_str());
+        let name = line.spec.name;
+        let section = line.spec.section;
+        let value = line.value.as_str();
         let is_default = line.spec.default == Some(value) && !DIFFERENT_DEFAULTS.contains(&(section, name));
         match (section, name, value) {
             (Section::Handlers, ..) if !line.spec.effect => {
@@ -131,7 +133,8 @@ impl Lints<'_> {
 
     fn algorithm(&mut self, line: &OptionLine, known: &[&str]) {
         if !is_supported(&line.value, known) {
-            let (name, known) = (line.spec.name, known.join(", "));
+            let name = line.spec.name;
+            let known = known.join(", ");
             self.report(
                 &line.place,
                 format!("{name} {} is not supported, so the resource stays down; supported are {known}", line.value),
@@ -239,7 +242,8 @@ impl Lints<'_> {
             };
             match resolve::resource(document, &resource.name, &name, &[]) {
                 Ok(resolved) if resolved.peers.len() > self.supported.peers_max => {
-                    let (count, max) = (resolved.peers.len(), self.supported.peers_max);
+                    let count = resolved.peers.len();
+                    let max = self.supported.peers_max;
                     let message = format!(
                         "host {name} of resource {} has {count} peers, so the resource stays down: the limit is {max}",
                         resource.name

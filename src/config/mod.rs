@@ -127,10 +127,8 @@ impl Config {
         dump::document(&self.document, &self.main_file, |resource| {
             let is_ignored = matches!(self.resolve(&resource.name, node), Err(ResolveError::NotForThisNode { .. }));
             let is_stacked = resource.hosts.iter().any(|host| matches!(host.kind, syntax::HostKind::Stacked(_)));
-            let (ignored, stacked) = (
-                if is_ignored { "ignored" } else { "not ignored" },
-                if is_stacked { "stacked" } else { "not stacked" },
-            );
+            let ignored = if is_ignored { "ignored" } else { "not ignored" };
+            let stacked = if is_stacked { "stacked" } else { "not stacked" };
             let Place { file, line, .. } = &resource.place;
             // A name may hold anything but control characters, so it cannot end the comment.
             let name = dump::quoted_name(&resource.name);

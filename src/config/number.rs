@@ -63,7 +63,8 @@ pub(super) fn check(spec: &OptionSpec, value: &str) -> Result<(), ConfigErrorKin
 }
 
 fn check_number(spec: &OptionSpec, value: &str, unit: Unit, min: u64, max: u64) -> Result<(), ConfigErrorKind> {
-    let (option, range) = (spec.name.to_owned(), spec.allowed());
+    let option = spec.name.to_owned();
+    let range = spec.allowed();
     match parse(value, unit) {
         Ok(number) if (min..=max).contains(&number) => Ok(()),
         Ok(_) | Err(NumberError::Overflow) => {

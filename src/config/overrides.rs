@@ -34,7 +34,8 @@ impl OptionOverride {
 
     fn line(&self) -> Result<OptionLine, ConfigErrorKind> {
         let Some(spec) = self.of.find(&self.name) else {
-            let (name, section) = (self.name.clone(), self.of.command().to_owned());
+            let name = self.name.clone();
+            let section = self.of.command().to_owned();
             let nearest = shimai_model::names::nearest(&self.name, self.of.specs().map(|spec| spec.name));
             return Err(ConfigErrorKind::UnknownName { name, section, nearest });
         };

@@ -109,7 +109,8 @@ impl Cursor {
         if matches!(self.peek(), TokenKind::Word(..)) {
             self.word("a name")?;
         }
-        let (net, disk) = (Options::default(), Options::default());
+        let net = Options::default();
+        let disk = Options::default();
         let mut connection = ConnectionConfig { place, paths: Vec::new(), net, disk, volumes: Vec::new() };
         let mut seen = Vec::new();
         self.sign('{')?;
@@ -227,7 +228,8 @@ impl Cursor {
         if matches!(self.peek(), TokenKind::Word(..)) {
             self.word("a name")?;
         }
-        let (net, disk) = (Options::default(), Options::default());
+        let net = Options::default();
+        let disk = Options::default();
         let mut mesh = MeshConfig { place, hosts: Vec::new(), net, disk, volumes: Vec::new() };
         let mut seen = Vec::new();
         self.sign('{')?;

@@ -117,7 +117,8 @@ impl Cursor {
     /// Parses a number without a suffix. If it is out of range, records an error and returns the maximum.
     pub(super) fn small_number(&mut self, what: &str, allowed: RangeInclusive<u64>) -> Result<u64, ConfigError> {
         let (word, place) = self.word(&format!("a number from {} to {}", allowed.start(), allowed.end()))?;
-        let (option, value) = (what.to_owned(), word.clone());
+        let option = what.to_owned();
+        let value = word.clone();
         let range = format!("{} to {}", allowed.start(), allowed.end());
         if word.is_empty() || !word.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(ConfigError::new(&place, ConfigErrorKind::NotANumber { option, value, range }));

@@ -176,7 +176,8 @@ resource r {
     assert_eq!(resource.me.node_id, node(2));
     let names: Vec<_> = resource.peers.iter().map(|peer| (peer.name.as_str(), peer.node_id)).collect();
     assert_eq!(names, [("bob", node(0)), ("carol", node(1))]);
-    let (bob, carol) = (&resource.peers[0], &resource.peers[1]);
+    let bob = &resource.peers[0];
+    let carol = &resource.peers[1];
     assert_eq!((bob.net.protocol, carol.net.protocol), (ReplicationProtocol::B, ReplicationProtocol::A));
     assert_eq!((bob.net.ping_int, carol.net.ping_int), (Duration::from_secs(6), Duration::from_secs(7)));
     assert_eq!(bob.net.max_buffers, 8192);

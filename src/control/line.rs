@@ -98,7 +98,10 @@ fn object(line: &[u8]) -> Result<Map<String, Value>, DecodeError> {
 
 /// Returns the maximum nesting depth of brackets outside strings. The brackets need not match.
 fn depth(line: &[u8]) -> usize {
-    let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut escaped = false;
     for &byte in line {
         match byte {
             _ if escaped => escaped = false,

@@ -80,7 +80,9 @@ mod tests {
 
     #[test]
     fn advancing_deadline_needs_only_one_timer() {
-        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
+        let mut alarm = DeadlineTimers::default();
+        let mut ring = Ring::new(8).unwrap();
+        let now = clock::now();
         for millis in 0..1000 {
             let now = now + Duration::from_millis(millis);
             assert_eq!(alarm.wait_timeout(now, Some(now + SECOND), &mut ring), None);
@@ -97,7 +99,9 @@ mod tests {
 
     #[test]
     fn the_loop_wakes_at_the_earliest_deadline_and_again_at_those_that_follow() {
-        let (mut alarm, mut ring, mut completions) = (DeadlineTimers::default(), Ring::new(8).unwrap(), Vec::new());
+        let mut alarm = DeadlineTimers::default();
+        let mut ring = Ring::new(8).unwrap();
+        let mut completions = Vec::new();
         let begin = clock::now();
         for millis in [3_600_000, 80, 40] {
             assert_eq!(alarm.wait_timeout(begin, Some(begin + Duration::from_millis(millis)), &mut ring), None);
@@ -122,7 +126,9 @@ mod tests {
 
     #[test]
     fn fired_timer_no_longer_covers_a_deadline() {
-        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
+        let mut alarm = DeadlineTimers::default();
+        let mut ring = Ring::new(8).unwrap();
+        let now = clock::now();
         alarm.wait_timeout(now, Some(now + SECOND), &mut ring);
         alarm.on_fired(0);
         assert_eq!(alarm.wait_timeout(now, Some(now + SECOND * 2), &mut ring), None);
@@ -131,12 +137,15 @@ mod tests {
 
     #[test]
     fn wait_gets_a_timeout_if_no_timer_can_be_armed() {
-        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
+        let mut alarm = DeadlineTimers::default();
+        let mut ring = Ring::new(8).unwrap();
+        let now = clock::now();
         for hours in (1..=TIMERS_MAX as u32).rev() {
             assert_eq!(alarm.wait_timeout(now, Some(now + SECOND * 3600 * hours), &mut ring), None);
         }
         assert_eq!(alarm.wait_timeout(now, Some(now + SECOND), &mut ring), Some(SECOND), "there are too many");
-        let (mut alarm, mut ring) = (DeadlineTimers::default(), Ring::new(8).unwrap());
+        let mut alarm = DeadlineTimers::default();
+        let mut ring = Ring::new(8).unwrap();
         while ring.len() < OPERATIONS_MAX {
             ring.push(Operation::Timeout { after: SECOND }).unwrap();
         }

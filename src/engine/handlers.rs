@@ -61,7 +61,9 @@ pub(super) fn start_handler(
     });
     let call = start_event(spec, handler.name(), volume, peer);
     notify_event_clients(&spec.handler_calls, &call, None);
-    let (theirs, calls, start_call) = (mailbox.clone(), spec.handler_calls.clone(), call.clone());
+    let theirs = mailbox.clone();
+    let calls = spec.handler_calls.clone();
+    let start_call = call.clone();
     let name = resource.clone();
     let thread = std::thread::Builder::new().name("handler".to_owned());
     let started = thread.spawn(move || {
@@ -84,8 +86,9 @@ pub(super) fn start_handler(
 
 /// Starts a handler that the replica does not know, and whose exit code has no effect.
 pub(super) fn start_notification(spec: &ResourceSpec, status: &ResourceStatus, name: &'static str, text: &str) {
-    let (resource, calls, call) =
-        (spec.settings.name.clone(), spec.handler_calls.clone(), start_event(spec, name, None, None));
+    let resource = spec.settings.name.clone();
+    let calls = spec.handler_calls.clone();
+    let call = start_event(spec, name, None, None);
     let mut command = Command::shell(text, HANDLER_TIMEOUT);
     command.clear_environment = true;
     command.environment =

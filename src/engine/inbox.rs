@@ -222,7 +222,8 @@ impl Inbox {
     fn parse_piece(&mut self, piece: Piece, out: &mut Vec<Bytes>) {
         let Piece { bytes, in_main } = piece;
         // The bytes from `run` to `at` are passed through without a copy.
-        let (mut run, mut at) = (0, 0);
+        let mut run = 0;
+        let mut at = 0;
         while at < bytes.len() {
             let left = bytes.len() - at;
             match self.expect {

@@ -75,8 +75,10 @@ mod tests {
 
     #[test]
     fn stall_counts_from_the_last_completion_and_only_while_requests_wait() {
-        let (mark, at) = (ProgressMark::default(), Instant::from_nanos);
-        let (mut meter, stall) = (RequestMeter::new(mark.clone()), || mark.stall(at(100)).as_nanos());
+        let mark = ProgressMark::default();
+        let at = Instant::from_nanos;
+        let mut meter = RequestMeter::new(mark.clone());
+        let stall = || mark.stall(at(100)).as_nanos();
         assert_eq!(stall(), 0);
         meter.begin(at(10), 0);
         meter.begin(at(20), 0);
@@ -89,7 +91,8 @@ mod tests {
 
     #[test]
     fn latency_total_includes_requests_still_in_flight() {
-        let (mut meter, at) = (RequestMeter::default(), |us: u64| Instant::from_nanos(us * 1000));
+        let mut meter = RequestMeter::default();
+        let at = |us: u64| Instant::from_nanos(us * 1000);
         meter.begin(at(100), 512);
         meter.begin(at(110), 4096);
         meter.complete(at(130), true);

@@ -385,7 +385,8 @@ pub fn restore_md(location: &MetadataLocation, text: &str, force: bool) -> Resul
         device.check_valid(&superblock)?;
         let area = device.permit(&layout, device.check_free(&layout, force).await?)?;
         device.write_all(&area, &superblock, &dump.bitmap_for(&layout)).await?;
-        let (stated, kept) = (old.effective_size_sectors, superblock.effective_size_sectors);
+        let stated = old.effective_size_sectors;
+        let kept = superblock.effective_size_sectors;
         let remarks = if stated == kept {
             String::new()
         } else {
@@ -463,7 +464,8 @@ pub fn outdate(location: &MetadataLocation) -> Result<String, OfflineError> {
 pub fn apply_al_md(location: &MetadataLocation) -> Result<CommandOutput, OfflineError> {
     with_device(location, false, async |device| {
         let (mut superblock, layout) = device.read_superblock().await?;
-        let (was, was_clean) = (superblock.clone(), superblock.is_clean());
+        let was = superblock.clone();
+        let was_clean = superblock.is_clean();
         let blocks = device.read_log(&layout).await?;
         let ring: Vec<&[u8]> = blocks.iter().map(|block| &block[..]).collect();
         let mut words = device.read_bitmap(&superblock, &layout).await?;

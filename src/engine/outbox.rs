@@ -95,7 +95,8 @@ impl Outbox {
     /// Fills `slices` with the first queued bytes, up to `bytes_max`, and returns the number of slices. With `consume`,
     /// this replaces batches for a reader that copies the bytes.
     pub(super) fn peek<'a>(&'a self, slices: &mut [IoSlice<'a>], bytes_max: usize) -> usize {
-        let (mut count, mut room) = (0, bytes_max);
+        let mut count = 0;
+        let mut room = bytes_max;
         for piece in self.queue.iter().map(|piece| &piece[..]).chain([&self.tail[..]]) {
             let part = &piece[..piece.len().min(room)];
             if part.is_empty() || count == slices.len() {

@@ -28,7 +28,8 @@ pub(super) struct ResyncBudget(Arc<Mutex<BTreeMap<u64, Entry>>>);
 impl ResyncBudget {
     /// Adds a resource, until the result is dropped.
     pub(super) fn join(&self, resource: &str) -> BudgetShare {
-        let (mut entries, requests) = (self.lock(), Arc::new(AtomicU64::new(0)));
+        let mut entries = self.lock();
+        let requests = Arc::new(AtomicU64::new(0));
         let key = entries.last_key_value().map_or(0, |(key, _)| key + 1);
         entries
             .insert(key, Entry { resource: resource.to_owned(), requests: Arc::clone(&requests), claims: Vec::new() });
@@ -82,7 +83,8 @@ impl BudgetShare {
                 ranks.extend(urgency(claim).map(|urgency| (urgency, &entry.resource, (*key, index))));
             }
         }
-        let (first, yielding) = (ranks.iter().min().map(|rank| rank.2), ranks.len().saturating_sub(1) as u32);
+        let first = ranks.iter().min().map(|rank| rank.2);
+        let yielding = ranks.len().saturating_sub(1) as u32;
         let yields = |index: usize| urgency(&claims[index]).is_some() && first != Some((self.key, index));
         (0..claims.len()).map(|index| if yields(index) { yielding } else { 0 }).collect()
     }

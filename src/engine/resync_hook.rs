@@ -39,7 +39,8 @@ impl ResyncHook {
 
     /// Runs the hook and blocks. Returns `None` if the resync must not start.
     pub(super) fn run(&self, resource: &str, handler: Handler) -> Option<PoolImage> {
-        let ((done, result), has_finished) = (mpsc::channel(), handler == Handler::AfterResyncTarget);
+        let (done, result) = mpsc::channel();
+        let has_finished = handler == Handler::AfterResyncTarget;
         (self.0)(ResyncEvent { resource: resource.to_owned(), has_finished, done });
         result.recv_timeout(HANDLER_TIMEOUT).ok().or(has_finished.then_some(PoolImage::Absent))
     }

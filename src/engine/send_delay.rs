@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn data_is_held_until_the_first_byte_is_due_or_a_batch_is_full() {
-        let (mut delay, start) = (SendDelay { is_allowed: true, until: None }, Instant::default());
+        let mut delay = SendDelay { is_allowed: true, until: None };
+        let start = Instant::default();
         let due = start + DELAY_MAX;
         assert_eq!((delay.holds(start, 0), delay.deadline()), (false, None));
         assert!(delay.holds(start, 1) && delay.holds(start + DELAY_MAX / 2, BATCH_BYTES - 1));

@@ -311,7 +311,8 @@ impl SharedNegotiation {
 
     /// The volume of an export name, if its Primary is another node. A connection is forwarded only once.
     async fn remote_volume(&self, name: Option<&str>) -> Option<String> {
-        let (volume, peer) = (name?.split('/').next()?, self.peer.as_ref().filter(|peer| peer.via.is_none())?);
+        let volume = name?.split('/').next()?;
+        let peer = self.peer.as_ref().filter(|peer| peer.via.is_none())?;
         self.cluster.as_ref()?.is_remote(volume, peer).await.then(|| volume.to_owned())
     }
 
@@ -431,7 +432,8 @@ impl SharedNegotiation {
     async fn describe(&self, sources: &[ExportSource], name: Option<&str>) -> DescribedExports {
         let request_exports = |source: &ExportSource| {
             let (reply, replayed) = oneshot::channel();
-            let (name, certificate) = (name.map(str::to_owned), self.certificate.clone());
+            let name = name.map(str::to_owned);
+            let certificate = self.certificate.clone();
             source
                 .mailbox
                 .try_send(Control::SharedPort(SharedPortMessage::Describe {
@@ -468,7 +470,9 @@ impl SharedNegotiation {
         let stream = stream.into_std()?;
         // The resource's ring wants a blocking socket.
         stream.set_nonblocking(false)?;
-        let (origin, replayed, unprocessed) = (self.origin(), self.replayed().into(), unprocessed.into());
+        let origin = self.origin();
+        let replayed = self.replayed().into();
+        let unprocessed = unprocessed.into();
         let negotiated =
             Box::new(Negotiated { origin, tls, peer: self.peer, session: self.admitted, replayed, unprocessed });
         let client = SharedPortMessage::Client { socket: stream.into(), negotiated };

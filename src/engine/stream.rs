@@ -101,7 +101,8 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(descriptor: Descriptor, inbox: Inbox) -> Self {
-        let (outbox, state) = (Outbox::default(), StreamState::Open);
+        let outbox = Outbox::default();
+        let state = StreamState::Open;
         Self {
             descriptor,
             inbox,
@@ -241,7 +242,8 @@ impl Stream {
             && !ring.is_full()
             && let Some(pieces) = self.outbox.take_batch()
         {
-            let (socket, tag) = (self.descriptor.clone(), tags.1.encode());
+            let socket = self.descriptor.clone();
+            let tag = tags.1.encode();
             let pushed = match self.may_be_quiet(now, pieces.len()) && may_receive {
                 true => ring.send_quietly(socket, pieces, tag),
                 false => ring.push_tagged(Operation::SendMsg { socket, pieces }, tag),
@@ -414,12 +416,14 @@ mod tests {
     fn send_is_quiet_only_if_short_unawaited_and_soon_after_another() {
         let (near, _far) = unix::pair().unwrap();
         let mut stream = Stream::new(near.into(), Inbox::new(&BufferPool::new(), Framing::Opaque));
-        let (mut ring, mut now) = (Ring::new(8).unwrap(), Instant::default());
+        let mut ring = Ring::new(8).unwrap();
+        let mut now = Instant::default();
         let mut is_quiet = |bytes, after, is_awaited| {
             (now, stream.is_awaited) = (now + after, is_awaited);
             stream.outbox().push(vec![0; bytes].into());
             stream.pump(now, true, (Tag::Ignored, Tag::Ignored), &mut ring).unwrap();
-            let (is_quiet, mut completions) = (ring.has_quiet_sends(), Vec::new());
+            let is_quiet = ring.has_quiet_sends();
+            let mut completions = Vec::new();
             ring.submit_and_wait(Some(Duration::ZERO)).unwrap();
             ring.completions(&mut completions);
             stream.on_sent(&completions[0]).unwrap();
@@ -440,7 +444,9 @@ mod tests {
         for cause in causes {
             let (near, _far) = unix::pair().unwrap();
             let mut stream = Stream::new(near.into(), Inbox::new(&BufferPool::new(), Framing::Opaque));
-            let (mut ring, mut now, mut completions) = (Ring::new(8).unwrap(), Instant::default(), Vec::new());
+            let mut ring = Ring::new(8).unwrap();
+            let mut now = Instant::default();
+            let mut completions = Vec::new();
             stream.send_delay.is_allowed = true;
             for _ in 0..2 {
                 stream.outbox().push(vec![0; 16].into());

@@ -165,7 +165,8 @@ impl UblkQueues {
     pub(super) fn receive(&mut self, ring: &mut Ring, pool: &BufferPool, mut submit: impl FnMut(Request)) {
         ring.command_results(&mut self.results);
         for (ring_tag, result) in self.results.drain(..) {
-            let (client, tag) = (ring_tag >> TAG_BITS, ring_tag as u16);
+            let client = ring_tag >> TAG_BITS;
+            let tag = ring_tag as u16;
             let Some(served) = self.queues.get_mut(&client) else { continue };
             served.fetching -= 1;
             if served.is_abandoned {

@@ -59,7 +59,8 @@ impl Server {
 
     fn serve(&mut self) -> io::Result<std::convert::Infallible> {
         let Self { ring, queues, pool, connection } = self;
-        let (descriptor, mut polls) = (Descriptor::from(OwnedFd::from(connection.socket.try_clone()?)), Vec::new());
+        let descriptor = Descriptor::from(OwnedFd::from(connection.socket.try_clone()?));
+        let mut polls = Vec::new();
         loop {
             if ring.is_empty() {
                 let poll = Operation::PollAdd { descriptor: descriptor.clone(), events: libc::POLLIN as u32 };
@@ -112,7 +113,8 @@ impl Connection {
     }
 
     fn queue(&mut self, Request { id: RequestId(cookie), kind, .. }: Request) {
-        let (client, out) = (&mut self.client, &mut self.output);
+        let client = &mut self.client;
+        let out = &mut self.output;
         let length = |range: SectorRange| u32::try_from(range.bytes()).expect("a ublk request has at most 1 GiB");
         match kind {
             RequestKind::Read(range) => client.read(cookie, range.start.byte(), length(range), out),

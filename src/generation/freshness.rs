@@ -97,7 +97,9 @@ mod tests {
     fn freshness_follows_the_generations_and_the_quality_of_the_record() {
         use Freshness::{Current, Diverged, Stale, Unproven};
         use LastDisk::{Exact, NothingNewer, Recorded, Unknown};
-        let (common, newer, diverged) = (tuple(0x1000, 0), tuple(0x2000, 0x1000), tuple(0x3000, 0x1000));
+        let common = tuple(0x1000, 0);
+        let newer = tuple(0x2000, 0x1000);
+        let diverged = tuple(0x3000, 0x1000);
         let unrelated = Tuple { current: GenerationId(0x7000), history: [GenerationId(0x6000); 2], ..common };
         for (disk, detached, expected) in [
             (common, Exact(common), Current),
@@ -119,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_continuation_identifies_its_parent_only() {
-        let (parent, other) = (GenerationId(0x1000), GenerationId(0x2000));
+        let parent = GenerationId(0x1000);
+        let other = GenerationId(0x2000);
         for random in (1..1000u64).map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
             let child = GenerationId(continuation_of(parent, random));
             assert!(is_continuation_of(child.with_primary_flag(true), parent.with_primary_flag(true)));

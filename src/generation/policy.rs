@@ -126,7 +126,8 @@ impl AfterSplitBrain0 {
             (false, true) => Some(Side::Peer),
             _ => None,
         };
-        let (own_changes, peer_changes) = (own.changed_blocks, peer.changed_blocks);
+        let own_changes = own.changed_blocks;
+        let peer_changes = peer.changed_blocks;
         match self {
             Self::Disconnect => None,
             Self::DiscardLocal => Some(Side::Peer),

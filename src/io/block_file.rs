@@ -637,7 +637,8 @@ mod tests {
     fn lock_conflict_names_the_holding_process() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("disk");
-        let (first, second) = (BlockFile::open(&path, mode()).unwrap(), BlockFile::open(&path, mode()).unwrap());
+        let first = BlockFile::open(&path, mode()).unwrap();
+        let second = BlockFile::open(&path, mode()).unwrap();
         first.lock().unwrap();
         first.lock().unwrap();
         let error = second.lock().unwrap_err();
@@ -659,7 +660,9 @@ mod tests {
             let claim = Claim::Part { start: number * 4096, bytes: 4096 };
             BlockFile::open(&path, Mode { claim, ..mode() }).unwrap()
         };
-        let (first, second, again) = (part(0), part(1), part(0));
+        let first = part(0);
+        let second = part(1);
+        let again = part(0);
         first.lock().unwrap();
         second.lock().unwrap();
         let error = again.lock().unwrap_err();

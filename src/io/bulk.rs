@@ -112,7 +112,8 @@ pub async fn read_pieces(
     let opened = AsyncStore::new(file, &range)?;
     let pool = BufferPool::new();
     let read = |piece: Range<u64>| {
-        let (opened, pool) = (opened.clone(), pool.clone());
+        let opened = opened.clone();
+        let pool = pool.clone();
         async move { opened.read(&pool, piece).await }
     };
     for_each_piece(range, read, |offset, buffer| visit(offset, &buffer)).await
@@ -154,7 +155,8 @@ pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkE
     }
     let zeroes = BufferPool::with_limit(0).take_zeroed(position(PIECE_BYTES)).freeze();
     let write = |piece: Range<u64>| {
-        let (opened, part) = (opened.clone(), zeroes.slice(..position(piece.end - piece.start)));
+        let opened = opened.clone();
+        let part = zeroes.slice(..position(piece.end - piece.start));
         async move { opened.write(piece.start, part).await }
     };
     for_each_piece(range, write, |_, ()| true).await
@@ -289,7 +291,8 @@ mod tests {
     #[test]
     fn the_end_of_the_file_and_unaligned_ranges_are_errors() {
         let directory = tempfile::tempdir().unwrap();
-        let (buffered, direct) = (store(&directory, "a", false), store(&directory, "b", true));
+        let buffered = store(&directory, "a", false);
+        let direct = store(&directory, "b", true);
         on_each_backend(async || {
             assert!(matches!(read_range(&buffered, 0..SIZE + 1).await, Err(BulkError::Transfer { .. })));
             if direct.is_direct() {

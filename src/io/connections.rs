@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn connection_that_is_acknowledged_is_not_reset_as_unanswered() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (mut ours, mut theirs) =
-            (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
+        let mut ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut theirs = listener.accept().unwrap().0;
         assert!(!reset_if_unanswered(ours.local_addr().unwrap(), ours.peer_addr().unwrap()).unwrap());
         io::Write::write_all(&mut theirs, &[1]).unwrap();
         io::Read::read_exact(&mut ours, &mut [0]).unwrap();

@@ -11,7 +11,8 @@ const SECONDS_MAX: u64 = 253_402_300_799;
 #[must_use]
 pub fn date(seconds: u64) -> String {
     let then = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(seconds.min(SECONDS_MAX));
-    let ((year, month, day), (hour, minute, second)) = (then.to_calendar_date(), then.to_hms());
+    let (year, month, day) = then.to_calendar_date();
+    let (hour, minute, second) = then.to_hms();
     format!("{year:04}-{:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC", u8::from(month))
 }
 

@@ -23,7 +23,8 @@ pub struct Layer {
 /// system has no block device.
 #[must_use]
 pub fn below(path: &Path) -> Vec<Layer> {
-    let (mut layers, mut open) = (Vec::new(), Vec::from_iter(sysfs_directory(path)));
+    let mut layers = Vec::new();
+    let mut open = Vec::from_iter(sysfs_directory(path));
     while let Some(dir) = open.pop().filter(|_| layers.len() < LAYERS_MAX) {
         let Ok(dir) = fs::canonicalize(dir) else { continue };
         let file = fs::read_to_string(dir.join("loop/backing_file")).ok().map(|name| PathBuf::from(name.trim_end()));

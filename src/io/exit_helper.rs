@@ -64,7 +64,8 @@ impl Drop for KeepLocks {
 /// The thread cannot be started.
 pub fn watch_threads() -> io::Result<()> {
     let watch = || {
-        let (mut before, mut helper) = (BTreeMap::new(), None);
+        let mut before = BTreeMap::new();
+        let mut helper = None;
         loop {
             let entries = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
             let threads: Vec<i32> = entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
@@ -143,7 +144,9 @@ fn wait_for_exit(process: c_int, thread: c_int) {
 unsafe fn unmap_rings() {
     // SAFETY: the path is a C string.
     let maps = unsafe { libc::syscall(libc::SYS_openat, libc::AT_FDCWD, c"/proc/self/maps".as_ptr(), libc::O_RDONLY) };
-    let (mut chunk, mut line, mut length) = ([0_u8; 4096], [0_u8; 256], 0);
+    let mut chunk = [0_u8; 4096];
+    let mut line = [0_u8; 256];
+    let mut length = 0;
     loop {
         // SAFETY: the kernel writes at most the chunk's length.
         let count = unsafe { libc::syscall(libc::SYS_read, maps, chunk.as_mut_ptr(), chunk.len()) };
@@ -164,6 +167,7 @@ unsafe fn unmap_rings() {
 fn ring_range(line: &[u8]) -> Option<(usize, usize)> {
     RING_NAMES.iter().find(|name| line.windows(name.len()).any(|part| part == **name))?;
     let (start, end) = str::from_utf8(line).ok()?.split_once(' ')?.0.split_once('-')?;
-    let (start, end) = (usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?);
+    let start = usize::from_str_radix(start, 16).ok()?;
+    let end = usize::from_str_radix(end, 16).ok()?;
     Some((start, end.checked_sub(start)?))
 }

@@ -29,7 +29,8 @@ pub struct FileStatus {
 /// The file does not exist, or its file system has shut down.
 pub fn cached_status(path: &Path) -> io::Result<FileStatus> {
     let path = c_string(path)?;
-    let (flags, mask) = (libc::AT_STATX_DONT_SYNC | libc::AT_NO_AUTOMOUNT, libc::STATX_TYPE | libc::STATX_MNT_ID);
+    let flags = libc::AT_STATX_DONT_SYNC | libc::AT_NO_AUTOMOUNT;
+    let mask = libc::STATX_TYPE | libc::STATX_MNT_ID;
     // SAFETY: all zeroes is a valid `statx`.
     let mut status: libc::statx = unsafe { std::mem::zeroed() };
     // SAFETY: the kernel reads the terminated string and writes one `statx`. Both live until the call returns.

@@ -15,7 +15,8 @@ use super::descriptor::Descriptor;
 /// `lseek` fails.
 pub fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
     let end = range.end.min(seek(file, 0, Whence::SeekEnd)?.unwrap_or(0));
-    let (mut holes, mut at) = (Vec::new(), range.start);
+    let mut holes = Vec::new();
+    let mut at = range.start;
     for _ in 0..holes_max {
         let Some(start) = seek(file, at, Whence::SeekHole)?.filter(|start| *start < end) else { break };
         at = seek(file, start, Whence::SeekData)?.map_or(end, |data| data.min(end));

@@ -119,7 +119,8 @@ pub(crate) fn writers(file: &File) -> Writers {
 }
 
 fn has_locked_range(file: &File) -> bool {
-    let (l_type, l_whence) = (libc::F_WRLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
+    let l_type = libc::F_WRLCK as libc::c_short;
+    let l_whence = libc::SEEK_SET as libc::c_short;
     let mut lock = libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 };
     nix::fcntl::fcntl(file, nix::fcntl::FcntlArg::F_OFD_GETLK(&mut lock)).is_ok()
         && lock.l_type != libc::F_UNLCK as libc::c_short
@@ -170,7 +171,8 @@ mod tests {
         fs::write(&path, [0; 512]).unwrap();
         let reader = File::open(&path).unwrap();
         assert!(!has_locked_range(&File::open(&path).unwrap()), "a reader does not lock the file");
-        let (l_type, l_whence) = (libc::F_RDLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
+        let l_type = libc::F_RDLCK as libc::c_short;
+        let l_whence = libc::SEEK_SET as libc::c_short;
         let lock = libc::flock { l_type, l_whence, l_start: 201, l_len: 1, l_pid: 0 };
         nix::fcntl::fcntl(&reader, nix::fcntl::FcntlArg::F_OFD_SETLK(&lock)).unwrap();
         assert!(other_user(&path, false).is_some());

@@ -19,7 +19,8 @@ pub fn find<T>(select: impl Fn(&str) -> Option<T>) -> Option<T> {
 fn find_in<R: Read, T>(mut open: impl FnMut() -> io::Result<R>, select: impl Fn(&str) -> Option<T>) -> Option<T> {
     let mut buffer = vec![0; READ_BYTES];
     (0..PASSES).find_map(|pass| {
-        let (mut file, mut table) = (open().ok()?, Vec::new());
+        let mut file = open().ok()?;
+        let mut table = Vec::new();
         // A shorter first read moves the places at which a line can be skipped.
         let mut length = if pass == 0 { READ_BYTES } else { pass * 512 };
         while let count @ 1.. = file.read(&mut buffer[..length]).ok()? {

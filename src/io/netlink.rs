@@ -75,7 +75,9 @@ impl Address {
     /// Creates a permanent address without an owner number.
     #[must_use]
     pub const fn lasting(address: IpAddr, prefix: u8, index: u32) -> Self {
-        let (label, broadcast, seconds) = (None, None, None);
+        let label = None;
+        let broadcast = None;
+        let seconds = None;
         Self { address, prefix, index, label, broadcast, owner: 0, seconds, is_source: true, has_route: true }
     }
 }

@@ -72,7 +72,8 @@ pub struct Transfer {
 
 impl Transfer {
     fn copy_unbatched(&mut self) {
-        let (file, offset) = (&self.file, self.offset.cast_signed());
+        let file = &self.file;
+        let offset = self.offset.cast_signed();
         self.is_done = match &mut self.direction {
             Direction::Read(buffer) => pread(file, buffer, offset) == Ok(buffer.len()),
             Direction::Write(payload) => pwrite(file, payload, offset) == Ok(payload.len()),
@@ -84,7 +85,8 @@ impl Transfer {
             Direction::Read(buffer) => (READ, buffer.as_mut_ptr() as u64, buffer.len() as u64),
             Direction::Write(payload) => (WRITE, payload.as_ptr() as u64, payload.len() as u64),
         };
-        let (descriptor, offset) = (self.file.as_raw_fd(), self.offset);
+        let descriptor = self.file.as_raw_fd();
+        let offset = self.offset;
         ControlBlock { data, opcode, descriptor, buffer, bytes, offset, ..ControlBlock::default() }
     }
 }
@@ -130,7 +132,8 @@ impl Context {
         let mut events = vec![IoEvent::default(); usize::try_from(submitted).unwrap_or(0)];
         let mut rest = &mut events[..];
         while !rest.is_empty() {
-            let (wanted, no_limit) = (rest.len(), std::ptr::null::<libc::timespec>());
+            let wanted = rest.len();
+            let no_limit = std::ptr::null::<libc::timespec>();
             // SAFETY: there is room for as many as are asked for.
             let count =
                 unsafe { libc::syscall(libc::SYS_io_getevents, self.0, wanted, wanted, rest.as_mut_ptr(), no_limit) };

@@ -25,7 +25,8 @@ impl PriorityThread {
     /// No thread or descriptor is available.
     pub fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
-        let ((end, ended), handle) = (oneshot::channel(), runtime.handle().clone());
+        let (end, ended) = oneshot::channel();
+        let handle = runtime.handle().clone();
         spawn_with_runtime(std::thread::Builder::new().name(name.to_owned()), runtime, move |runtime| {
             set_niceness(NICENESS);
             runtime.spawn(boxed(keep_blocking_thread()));

@@ -95,7 +95,8 @@ impl Command {
     }
 
     fn of(program: Program, deadline: Duration) -> Self {
-        let (environment, input) = (Vec::new(), Vec::new());
+        let environment = Vec::new();
+        let input = Vec::new();
         Self { program, environment, clear_environment: false, input, directory: None, deadline }
     }
 }

@@ -42,7 +42,8 @@ impl ProcessHandle {
     /// # Errors
     /// The process has been reaped, or permission is denied.
     pub fn signal(&self, signal: Signal) -> nix::Result<()> {
-        let (descriptor, info) = (self.directory.as_raw_fd(), ptr::null::<libc::siginfo_t>());
+        let descriptor = self.directory.as_raw_fd();
+        let info = ptr::null::<libc::siginfo_t>();
         // SAFETY: the descriptor is open during the call, and the kernel accepts a null pointer for the signal's information.
         let result = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, descriptor, signal as libc::c_int, info, 0) };
         match Errno::result(result) {

@@ -115,7 +115,8 @@ mod tests {
 
     /// Interprets the four BPF instructions in use, and returns whether the frame passes.
     fn passes(program: &[libc::sock_filter], frame: &[u8]) -> bool {
-        let (mut at, mut word) = (0, 0);
+        let mut at = 0;
+        let mut word = 0;
         loop {
             let step = program[at];
             at += 1;

@@ -29,7 +29,8 @@ pub fn clone(source: &File, target: &File, bytes: u64) -> io::Result<()> {
 /// # Errors
 /// As for [`clone`]. A part of the range may have been cloned.
 pub fn clone_range(source: BorrowedFd<'_>, target: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<()> {
-    let (src_fd, src_length) = (source.as_raw_fd().into(), bytes.end - bytes.start);
+    let src_fd = source.as_raw_fd().into();
+    let src_length = bytes.end - bytes.start;
     let range = libc::file_clone_range { src_fd, src_offset: bytes.start, src_length, dest_offset: bytes.start };
     // SAFETY: the kernel reads one `file_clone_range`, which lives until the call returns, and so do both descriptors.
     unsafe { calls::clone_range(target.as_raw_fd(), &raw const range) }?;

@@ -76,7 +76,8 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Out of descriptors or memory.
     pub fn new(capacity: usize) -> io::Result<Self> {
-        let (queue, waker) = (Mutex::new(VecDeque::new()), Waker::new()?);
+        let queue = Mutex::new(VecDeque::new());
+        let waker = Waker::new()?;
         Ok(Self { shared: Arc::new(Shared { queue, capacity, waker }) })
     }
 

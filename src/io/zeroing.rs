@@ -46,7 +46,8 @@ pub(crate) fn discard(file: &Descriptor, offset: u64, len: u64) -> io::Result<()
 /// Makes a range read as zeroes, and writes only to the units that have other data. It blocks.
 pub(crate) fn overwrite_data(file: &Descriptor, range: Range<u64>, buffers: &BufferPool) -> io::Result<()> {
     if let Some(Zeroing::Thin { discard_unit: Some(unit) }) = file.zeroing() {
-        let (start, end) = (range.start.next_multiple_of(unit), range.end - range.end % unit);
+        let start = range.start.next_multiple_of(unit);
+        let end = range.end - range.end % unit;
         if start < end {
             // After a failure the data is still there, and is overwritten below.
             let _ = discard(file, start, end - start);

@@ -221,7 +221,8 @@ impl Manager {
         if let Some(Value::String(text)) = self.answer(&state, &admin_operation, Form::Text).await? {
             return text_outcome(text);
         }
-        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let written = effective::written(&state);
+        let status = effective::status(&state, true);
         if options.is_dry_run && command.class() == Some(CommandClass::Local) {
             return Err(invalid("this command has no --dry-run"));
         }

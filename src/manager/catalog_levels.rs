@@ -139,7 +139,8 @@ impl Manager {
 
 /// Refuses a change that needs the level `needed`, unless each member has replied with at least that level.
 fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -> Result<(), Error> {
-    let (mut outdated, mut silent) = (Vec::new(), Vec::new());
+    let mut outdated = Vec::new();
+    let mut silent = Vec::new();
     for (member, reply) in replies {
         match reply {
             Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= needed) => {}

@@ -235,7 +235,8 @@ impl Manager {
     /// that was replayed from the local log.
     #[must_use]
     pub fn current_state(&self) -> Option<Arc<ClusterState>> {
-        let (state, has_quorum) = (self.consensus.latest(), self.consensus.has_quorum().current());
+        let state = self.consensus.latest();
+        let has_quorum = self.consensus.has_quorum().current();
         (has_quorum && state.start_of(self.consensus.node()) == Some(self.consensus.incarnation())).then_some(state)
     }
 

@@ -105,7 +105,8 @@ impl Manager {
             chance: self.consensus().incarnation().random ^ started_at.as_nanos(),
         }));
         // Fencing proceeds even if this timeline entry is not committed.
-        let (by, at) = (by.to_owned(), status::now());
+        let by = by.to_owned();
+        let at = status::now();
         let fencing = timeline::FencingProgress { node: node.clone(), by, at, stage: FencingStage::Begun };
         let _ = self.consensus().propose(Entry::Fencing(fencing)).await;
         loop {
@@ -258,7 +259,8 @@ impl Manager {
 
     /// The JSON form of [`fencing_devices`](Self::fencing_devices).
     pub(super) async fn fencing_devices_json(&self) -> Value {
-        let (nodes, history) = (self.nodes(), self.fencing_history(None).await);
+        let nodes = self.nodes();
+        let history = self.fencing_history(None).await;
         let output = self.fencing.look(move |fencing, _| {
             let devices: Value = fencing.devices().iter().map(|it| json!({ "id": it.name, "agent": it.agent })).collect();
             let nodes: Value = nodes.iter().map(|(name, it)| json!({ "name": name, "levels": fencing.levels_of(name, it) })).collect();

@@ -125,7 +125,8 @@ format!("the scheduler has failed: {why}"),
 
     /// The warnings about this node's virtual IPs that another host uses too.
     pub fn address_conflicts(&self) -> Boxed<'static, Vec<Finding>> {
-        let (node, (reply, conflicts)) = (self.consensus.node().to_owned(), oneshot::channel());
+        let node = self.consensus.node().to_owned();
+        let (reply, conflicts) = oneshot::channel();
         let _ = self.requests.send(MemberRequest::AddressConflicts { reply });
         let warning = move |AddressConflict { service, address, by }| {
             Code::AddressConflict.finding(

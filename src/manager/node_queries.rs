@@ -54,7 +54,8 @@ pub(super) struct Leftovers {
 
 impl fmt::Display for Leftovers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, mut lines) = (&self.name, Vec::new());
+        let node = &self.name;
+        let mut lines = Vec::new();
         for (service, found) in &self.leftovers {
             lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}")));
         }
@@ -76,7 +77,8 @@ enum QueryError {
 
 /// Handles a member's query in a separate task.
 pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &FenceAgents) {
-    let (host, devices) = (Arc::clone(host), devices.clone());
+    let host = Arc::clone(host);
+    let devices = devices.clone();
     spawn(async move {
         match message::decode(&call.body) {
             Ok(MachineQuery::Agents) => call.answer(message::encode(&host.installed())),
@@ -156,7 +158,8 @@ impl Manager {
     pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> Vec<Leftovers> {
         let mut nodes = Vec::new();
         for node in self.queried_nodes() {
-            let (mut leftovers, mut error) = (BTreeMap::new(), None);
+            let mut leftovers = BTreeMap::new();
+            let mut error = None;
             for service in services {
                 let Some(monitor_call) = effective::manual_call(configuration, service, "monitor", &node) else {
                     continue;

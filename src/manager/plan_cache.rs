@@ -64,8 +64,10 @@ impl Planned {
 impl Manager {
     /// The committed state, and what the scheduler would plan for it now.
     pub(super) fn planned(&self) -> (Arc<ClusterState>, Arc<Planned>) {
-        let (state, at) = (self.consensus.latest(), now());
-        let (key, leader) = (Arc::downgrade(&state), self.consensus.leadership().current().leader);
+        let state = self.consensus.latest();
+        let at = now();
+        let key = Arc::downgrade(&state);
+        let leader = self.consensus.leadership().current().leader;
         let contact = Contact { has_quorum: self.consensus.has_quorum().current(), leader, missing: self.missing() };
         // The scheduler runs without the lock, so that no async thread waits for another one's plan.
         let cache = || self.plan_cache.0.lock();

@@ -40,7 +40,8 @@ struct CachedRisks {
 impl Manager {
     /// What the loss of each node would stop. Only one caller computes at a time.
     pub(super) fn loss_risks(&self, state: &Arc<ClusterState>) -> Vec<LossRisk> {
-        let (voting, key) = (self.electorate(state), Arc::downgrade(state));
+        let voting = self.electorate(state);
+        let key = Arc::downgrade(state);
         let mut cache = self.risk_cache.0.lock();
         let at = clock::now();
         cache.take_if(|it| !it.state.ptr_eq(&key) || it.voting != voting || at.since(it.at) > REUSE_TIME);
@@ -68,7 +69,8 @@ impl Manager {
                 state.revisions.iter().find(|it| it.number == to).map(|it| it.configuration.clone())
             }
             Ok(ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted })) => {
-                let (status, ban) = (effective::status(&state, true), (service.as_str(), is_lasting, is_for_promoted));
+                let status = effective::status(&state, true);
+                let ban = (service.as_str(), is_lasting, is_for_promoted);
                 service_control::ban_from_current_nodes(&written, &status, now(), ban)
                     .ok()
                     .map(|change| change.configuration)

@@ -33,7 +33,8 @@ async fn repeat<F>(
 where
     F: Future<Output = Result<Result<(), Refusal>, ProposeError>>,
 {
-    let (started_at, mut unknown) = (Instant::now(), None);
+    let started_at = Instant::now();
+    let mut unknown = None;
     let may_elect = || started_at.elapsed() < ELECTION_WINDOW && has_majority();
     loop {
         match propose().await {

@@ -77,7 +77,8 @@ impl Manager {
             return Some(report);
         }
         let selectors = [service.to_owned()];
-        let (known, resources) = (self.status(&selectors), resources(&state, &self.glance(), &selectors));
+        let known = self.status(&selectors);
+        let resources = resources(&state, &self.glance(), &selectors);
         let next = self
             .lost_peer()
             .map_or_else(|| "shimai quorum explain".to_owned(), |peer| confirm_command(&peer).to_string());
@@ -179,7 +180,8 @@ impl Manager {
         if self.isolation().is_some() {
             return self.status(&["nodes".to_owned()]);
         }
-        let ((state, configuration, plan), missing) = (self.plan(), self.missing());
+        let (state, configuration, plan) = self.plan();
+        let missing = self.missing();
         let is_reachable = |name: &str| missing.iter().all(|it| it != name);
         let table = commands::node_list(&state, &configuration, &plan, &is_reachable, versions);
         match self.consensus.has_quorum().current() {
@@ -199,7 +201,8 @@ impl Manager {
     fn selected_status(&self, state: &ClusterState, mut selectors: Vec<String>) -> Value {
         selectors.retain(|it| it != "--full");
         let is_nodes = |it: &String| it == "nodes";
-        let (overview, mut output) = (self.glance(), json!({}));
+        let overview = self.glance();
+        let mut output = json!({});
         if selectors.is_empty() || selectors.iter().any(is_nodes) {
             output["nodes"] = nodes(state, &overview);
         }
@@ -211,7 +214,8 @@ impl Manager {
 
     fn quorum_json(&self, is_explained: bool) -> Value {
         let state = self.consensus.latest();
-        let (voting, missing) = (self.electorate(&state), self.missing());
+        let voting = self.electorate(&state);
+        let missing = self.missing();
         let members = state.members.keys().map(|name| {
             json!({ "name": name, "votes": voting.votes(|it| it.name == *name), "is-reachable": !missing.contains(name) })
         });

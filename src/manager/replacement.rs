@@ -44,7 +44,8 @@ impl Manager {
     /// # Errors
     /// The reason why it cannot.
     pub async fn check_replacement(&self) -> Result<(), String> {
-        let (state, node) = (self.consensus.latest(), self.consensus.node());
+        let state = self.consensus.latest();
+        let node = self.consensus.node();
         if !self.has_joined() {
             return Err("this node has no quorum, or has not joined the cluster yet".into());
         }

@@ -97,7 +97,8 @@ impl Manager {
         goal: TargetState,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let (started_at, mut states) = (clock::now(), self.consensus().state());
+        let started_at = clock::now();
+        let mut states = self.consensus().state();
         loop {
             let (_, configuration, plan) = self.plan();
             let parts = effective::primitives(&configuration, service);

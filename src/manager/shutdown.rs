@@ -86,7 +86,8 @@ impl Manager {
     pub async fn retire(&self) -> bool {
         let mut quorum = self.consensus.has_quorum();
         // A store failure is published before the loss of quorum that it causes.
-        let (is_superseded, failure) = (self.consensus.is_superseded(), self.consensus.store_failure());
+        let is_superseded = self.consensus.is_superseded();
+        let failure = self.consensus.store_failure();
         let is_back =
             async { _ = quorum.wait_for(|has| *has && !is_superseded.current() && failure.current().is_none()).await };
         tokio::select! {
@@ -146,7 +147,8 @@ impl Manager {
     }
 
     fn is_member(&self) -> bool {
-        let (node, state) = (self.consensus.node(), self.consensus.latest());
+        let node = self.consensus.node();
+        let state = self.consensus.latest();
         is_active(&state, node) || state.members.contains_key(node) && !state.leaving.contains(node)
     }
 
@@ -156,7 +158,8 @@ impl Manager {
 
     /// Returns when this member has applied its announcement, and so all earlier ones.
     async fn announce_stop(&self) {
-        let (node, daemon) = (self.consensus.node(), self.consensus.incarnation());
+        let node = self.consensus.node();
+        let daemon = self.consensus.incarnation();
         let is_due = || {
             let state = self.consensus.latest();
             self.is_member() && !(state.start_of(node) == Some(daemon) && is_stopping(&state, node))
@@ -177,7 +180,9 @@ impl Manager {
         {
             // A rejoin clears the attribute, so set it again if needed.
             if state.attribute(node, SHUTDOWN_ATTRIBUTE).is_none() {
-                let (node, name, value) = (node.to_owned(), SHUTDOWN_ATTRIBUTE.to_owned(), Some(now().0.to_string()));
+                let node = node.to_owned();
+                let name = SHUTDOWN_ATTRIBUTE.to_owned();
+                let value = Some(now().0.to_string());
                 self.report_stop(Report::Attribute { node, name, value }).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

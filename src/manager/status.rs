@@ -83,10 +83,12 @@ impl Manager {
             overview.describe(&state, &planned.plan);
             overview
         });
-        let (consensus, now) = (self.consensus(), clock::now());
+        let consensus = self.consensus();
+        let now = clock::now();
         let leader = consensus.leadership().current().leader;
         let ago = |at: Instant| now.since(at).as_secs_f64();
-        let (rejected, has_quorum) = (consensus.turned_away(), consensus.has_quorum().current());
+        let rejected = consensus.turned_away();
+        let has_quorum = consensus.has_quorum().current();
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,

@@ -60,7 +60,8 @@ impl Manager {
     pub(super) fn timeouts_report(&self) -> String {
         let state = self.consensus.latest();
         let timing = self.timing.in_force(&state);
-        let (name, wait) = (timing.timeouts().name(), timing.wait().as_secs_f64());
+        let name = timing.timeouts().name();
+        let wait = timing.wait().as_secs_f64();
         let mut lines =
             vec![format!("The timeouts are \"{name}\": a failover waits {wait:.1} s for a silent Primary.")];
         for (node, longest) in unsettled_nodes(&state) {

@@ -107,7 +107,8 @@ impl Manager {
 
     /// Waits until this member, which has just joined, is online and has its vote, if it gets one. Returns false after a timeout.
     pub async fn wait_until_admitted(&self) -> bool {
-        let (node, incarnation) = (self.consensus.node(), self.consensus.incarnation());
+        let node = self.consensus.node();
+        let incarnation = self.consensus.incarnation();
         self.poll(|state| {
             let is_arbiter = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Arbiter);
             let view = self.consensus.voting_view(state);
@@ -130,7 +131,8 @@ impl Manager {
     /// The output of `quorum status` or `quorum explain`.
     pub(super) fn quorum_report(&self, is_explained: bool) -> String {
         let state = self.consensus.latest();
-        let (view, mut lines) = (self.consensus.voting_view(&state), Vec::new());
+        let view = self.consensus.voting_view(&state);
+        let mut lines = Vec::new();
         if let Some(peer) = self.lost_peer() {
             lines.push(format!(
                 "If you are certain that {peer} is off, run `shimai stonith confirm {peer}`. It can rejoin later."
@@ -160,7 +162,8 @@ impl Manager {
     #[must_use]
     pub fn member_warnings(&self) -> Vec<Finding> {
         let Some(state) = self.current_state() else { return Vec::new() };
-        let (view, limit) = (self.consensus.voting_view(&state), self.consensus.inner().timing().round_trip_max());
+        let view = self.consensus.voting_view(&state);
+        let limit = self.consensus.inner().timing().round_trip_max();
         let distances = self.consensus.distances();
         let distant = distances.iter().filter(|(name, it)| **it > limit && view.current.get(*name) > Some(&0));
         let distant = distant.map(|(name, _)| {

@@ -58,7 +58,8 @@ impl Manager {
         revision: u64,
         progress: &Progress,
     ) -> Result<Vec<String>, Error> {
-        let (mut states, mut pending) = (self.consensus.state(), String::new());
+        let mut states = self.consensus.state();
+        let mut pending = String::new();
         let outcome = timeout(wait.timeout, async {
             loop {
                 match self.check_idle(wait, revision, Scope::Cluster)? {

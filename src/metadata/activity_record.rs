@@ -142,7 +142,8 @@ impl ActivityRecord {
             return Err(RecordError::Magic { found: magic });
         }
         let number = input.get_u32();
-        let (found, expected) = (input.get_u32(), checksum(block));
+        let found = input.get_u32();
+        let expected = checksum(block);
         if found != expected && !Mutant::AcceptTornActivityRecord.active() {
             return Err(RecordError::Checksum { expected, found });
         }
@@ -150,7 +151,8 @@ impl ActivityRecord {
             return Ok(Self::initialised(number));
         }
         let stated = usize::from(input.get_u16()).min(UPDATES_MAX);
-        let (slots, context_start) = (input.get_u16(), input.get_u16());
+        let slots = input.get_u16();
+        let context_start = input.get_u16();
         input.advance(4 * 4);
         let updates = decode_updates(&mut input, stated);
         let context = decode_context(input, slots.saturating_sub(context_start));
@@ -243,7 +245,10 @@ pub enum Replay {
 /// Records are applied from the oldest to the newest by number. In a ring that holds consecutive numbers this is ring
 /// order; where the number has wrapped in a ring whose size is no power of two, it is the only right one.
 pub fn replay<'a>(ring: impl IntoIterator<Item = &'a [u8]>) -> Replay {
-    let (mut records, mut corrupt_blocks, mut first_is_corrupt, mut initialised) = (Vec::new(), 0, false, 0);
+    let mut records = Vec::new();
+    let mut corrupt_blocks = 0;
+    let mut first_is_corrupt = false;
+    let mut initialised = 0;
     for (position, block) in ring.into_iter().enumerate() {
         match ActivityRecord::decode(block) {
             Ok(record) if record.kind == RecordKind::Update => records.push(record),
@@ -380,7 +385,8 @@ mod tests {
 
     #[test]
     fn a_ring_without_records_is_empty_or_unusable() {
-        let (empty, bad) = (initialised_block(), [0x55; METADATA_BLOCK_BYTES]);
+        let empty = initialised_block();
+        let bad = [0x55; METADATA_BLOCK_BYTES];
         check(&[empty, empty, empty], &Replay::Empty);
         check(&[bad, empty, empty], &Replay::Empty);
         check(&[empty, bad, empty], &Replay::Unusable { corrupt_blocks: 1 });
@@ -391,7 +397,8 @@ mod tests {
 
     #[test]
     fn pre_84_log_is_detected_by_missing_record_magic() {
-        let (new, old) = (initialised_block(), [0; METADATA_BLOCK_BYTES]);
+        let new = initialised_block();
+        let old = [0; METADATA_BLOCK_BYTES];
         let looks =
             |format, unclean, first, second| looks_older_than_84(format, unclean, Striping::default(), [first, second]);
         assert!(looks(Format::V08, false, &old, &old));

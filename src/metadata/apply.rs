@@ -155,7 +155,8 @@ fn mark(
 
 /// Bits of an extent; the extent is rounded outwards to whole bits.
 fn extent_bits(extent: ExtentIndex, bytes_per_bit: u32) -> Range<u64> {
-    let (start, bytes_per_bit) = (u64::from(extent.0) * EXTENT_BYTES, u64::from(bytes_per_bit));
+    let start = u64::from(extent.0) * EXTENT_BYTES;
+    let bytes_per_bit = u64::from(bytes_per_bit);
     start / bytes_per_bit..(start + EXTENT_BYTES).div_ceil(bytes_per_bit)
 }
 
@@ -167,7 +168,8 @@ fn slot_bits(area_bytes: u64, slots: usize, slot: usize) -> u64 {
 /// Sets a range, as far as there are words. Returns how many of the bits were clear.
 fn set_bits(words: &mut [u64], range: Range<u64>) -> u64 {
     let mut bits_set = 0;
-    let (mut bit, end) = (range.start, range.end.min(words.len() as u64 * 64));
+    let mut bit = range.start;
+    let end = range.end.min(words.len() as u64 * 64);
     while bit < end {
         let stop = end.min((bit / 64 + 1) * 64);
         let mask = u64::MAX >> (64 - (stop - bit)) << (bit % 64);
@@ -235,8 +237,10 @@ mod tests {
 
     #[test]
     fn the_outcome_depends_on_log_and_role() {
-        let (empty, some) = (initialised_block(), record(&[3]));
-        let (primary, other) = (DeviceFlags::PRIMARY_IND, DeviceFlags::CONSISTENT);
+        let empty = initialised_block();
+        let some = record(&[3]);
+        let primary = DeviceFlags::PRIMARY_IND;
+        let other = DeviceFlags::CONSISTENT;
         let cases = [
             (vec![empty, empty], primary, Some(Verdict::Empty)),
             (vec![empty, empty], other, Some(Verdict::Empty)),

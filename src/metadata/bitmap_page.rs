@@ -49,12 +49,14 @@ pub fn decode_page(page: usize, bytes: &[u8], slots: &mut [Vec<u64>]) {
     if let [words] = slots {
         return decode_single(page, bytes, words);
     }
-    let (count, first) = (slots.len(), page * PAGE_HALVES);
+    let count = slots.len();
+    let first = page * PAGE_HALVES;
     if count == 0 {
         return;
     }
     for (position, bytes) in bytes.as_chunks::<HALF_BYTES>().0.iter().take(PAGE_HALVES).enumerate() {
-        let (index, slot) = ((first + position) / count, (first + position) % count);
+        let index = (first + position) / count;
+        let slot = (first + position) % count;
         if let Some(word) = slots[slot].get_mut(index / 2) {
             let shift = index % 2 * HALF_BITS as usize;
             *word = *word & !(0xFFFF_FFFF << shift) | u64::from(u32::from_le_bytes(*bytes)) << shift;
@@ -67,14 +69,16 @@ fn half(slots: &[&[u64]], number: usize) -> u32 {
     if slots.is_empty() {
         return 0;
     }
-    let (index, slot) = (number / slots.len(), number % slots.len());
+    let index = number / slots.len();
+    let slot = number % slots.len();
     let word = slots[slot].get(index / 2).copied().unwrap_or(0);
     (word >> (index % 2 * HALF_BITS as usize)) as u32
 }
 
 fn encode_single(words: &[u64], page: usize, out: &mut [u8; METADATA_BLOCK_BYTES]) {
     let words = words.get(page * PAGE_HALVES / 2..).unwrap_or(&[]);
-    let (mut written, chunks) = (0, out.as_chunks_mut::<8>().0);
+    let mut written = 0;
+    let chunks = out.as_chunks_mut::<8>().0;
     for (bytes, word) in chunks.iter_mut().zip(words) {
         *bytes = word.to_le_bytes();
         written += 1;

@@ -66,7 +66,8 @@ impl DiskRecord {
             _ => DifferenceState::Found,
         };
         let flags = fields.get_u8();
-        let (peer_was_primary, has_resync_image) = (flags & PEER_WAS_PRIMARY != 0, flags & HAS_RESYNC_IMAGE != 0);
+        let peer_was_primary = flags & PEER_WAS_PRIMARY != 0;
+        let has_resync_image = flags & HAS_RESYNC_IMAGE != 0;
         let has_unfinished_restore = flags & HAS_UNFINISHED_RESTORE != 0;
         let mut version =
             || Some(DiskVersion { id: fields.get_u64(), counter: fields.get_u64() }).filter(|it| it.id != 0);
@@ -137,7 +138,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..2000 {
             let mut version = || DiskVersion { id: random.u64(1..), counter: random.u64(..) };
-            let (own, peer) = (version(), version());
+            let own = version();
+            let peer = version();
             let record = DiskRecord {
                 own,
                 peer: random.bool().then_some(peer),

@@ -109,7 +109,8 @@ impl Label {
         if input.get_u32() != crc32c::crc32c(input) {
             return None;
         }
-        let (id, volume) = (input.get_u64(), input.get_u16());
+        let id = input.get_u64();
+        let volume = input.get_u16();
         let [data_store, metadata_store] = [(); 2].map(|()| StoreId { kind: input.get_u8(), hash: input.get_u32() });
         let length = usize::from(input.get_u8());
         let resource = std::str::from_utf8(input.get(..length)?).ok()?;
@@ -156,7 +157,8 @@ mod tests {
 
         #[test]
         fn a_label_is_read_back_unless_a_bit_has_changed(id: u64, name in ".{0,300}", volume: u16, at in LABEL) {
-            let (data_store, metadata_store) = (StoreId::new(1, &name), StoreId::new(2, "metadata"));
+            let data_store = StoreId::new(1, &name);
+            let metadata_store = StoreId::new(2, "metadata");
             let label = Label { owner: Owner::new(id, &name, volume), data_store, metadata_store };
             let mut block = [0xFF; METADATA_BLOCK_BYTES];
             label.encode(&mut block);

@@ -151,7 +151,8 @@ fn ext_name(head: &[u8]) -> Option<&'static str> {
         let bytes = head.get(EXT_SUPERBLOCK + offset..).and_then(<[u8]>::first_chunk);
         bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
     };
-    let (compatible, incompatible) = (word(0x5C), word(0x60));
+    let compatible = word(0x5C);
+    let incompatible = word(0x60);
     Some(match (incompatible & EXTENTS_64BIT_FLEX_BG != 0, compatible & HAS_JOURNAL != 0) {
         (true, _) => "an ext4 file system",
         (false, true) => "an ext3 file system",

@@ -83,7 +83,8 @@ impl CopySet {
     /// If it has too many hosts or copies, no copy, a node id that is above 31 or used twice, a site
     /// without a copy, or a minimum above the copies of its site.
     pub fn check(&self) -> Result<(), String> {
-        let (hosts, copies) = (self.hosts.len(), self.copies().count());
+        let hosts = self.hosts.len();
+        let copies = self.copies().count();
         let is_replacing = self.copies().any(|(_, host)| host.replaced_by.is_some());
         if hosts > HOSTS_MAX {
             return Err(format!("the volume would have {hosts} hosts, and the limit is {HOSTS_MAX}"));
@@ -111,7 +112,8 @@ impl CopySet {
             return Err(format!("site {} should serve the volume, but has no copy", self.site));
         }
         for (node, host) in self.copies() {
-            let (minimum, copies) = (self.minimum(host.site), copies_in(host.site));
+            let minimum = self.minimum(host.site);
+            let copies = copies_in(host.site);
             if minimum > copies {
                 return Err(format!(
                     "writes need {minimum} copies, but the site of {node} has only {copies}; lower the quorum options"
@@ -179,7 +181,8 @@ impl CopyGenerations {
         }
         let Some(base) = self.base.get(&volume) else { return DiskMatch::Foreign };
         let distance = on_disk.masked().wrapping_sub(base & !1);
-        let (divergences, offset) = (distance / Self::DIVERGED, distance % Self::DIVERGED);
+        let divergences = distance / Self::DIVERGED;
+        let offset = distance % Self::DIVERGED;
         let number = offset / 2;
         if offset >= Self::OFFSET_END || divergences > Self::DIVERGENCES_MAX {
             DiskMatch::Foreign

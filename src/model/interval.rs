@@ -24,7 +24,8 @@ pub fn format_interval(seconds: u64) -> String {
 #[must_use]
 pub fn parse_time_of_day(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':').filter(|(_, minutes)| minutes.len() == 2 && !text.contains('+'))?;
-    let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: u32 = hours.parse().ok()?;
+    let minutes: u32 = minutes.parse().ok()?;
     (hours < 24 && minutes < 60).then(|| hours * 3600 + minutes * 60)
 }
 

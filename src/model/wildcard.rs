@@ -5,7 +5,8 @@ use glob::Pattern;
 /// Whether the whole path matches. It takes no more steps than the product of both lengths, however many stars there are.
 #[must_use]
 pub fn matches(pattern: &str, path: &str) -> bool {
-    let (parts, names) = (pattern.split('/'), path.split('/'));
+    let parts = pattern.split('/');
+    let names = path.split('/');
     parts.clone().count() == names.clone().count() && parts.zip(names).all(|(part, name)| matches_name(part, name))
 }
 

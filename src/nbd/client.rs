@@ -263,7 +263,8 @@ impl Client {
 
     /// Encodes a disconnect request. The server finishes the requests in flight and closes.
     pub fn disconnect(&mut self, out: &mut BytesMut) {
-        let (flags, command) = (CommandFlags::NONE, CommandNumber::DISC);
+        let flags = CommandFlags::NONE;
+        let command = CommandNumber::DISC;
         RequestHeader { flags, command, cookie: 0, offset: 0, bytes: 0 }.encode(out);
     }
 

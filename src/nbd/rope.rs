@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn a_payload_is_not_copied_however_many_chunks_wait() {
         let mut rope = Rope::default();
-        let (head, payload) = (Bytes::from(vec![1; 28]), Bytes::from(vec![2; SMALL_CHUNK_BYTES]));
+        let head = Bytes::from(vec![1; 28]);
+        let payload = Bytes::from(vec![2; SMALL_CHUNK_BYTES]);
         for _ in 0..MERGE_THRESHOLD {
             rope.push(head.clone());
             rope.push(payload.clone());

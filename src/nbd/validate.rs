@@ -252,7 +252,8 @@ mod tests {
     ) -> Option<NbdErrno> {
         let headers = if structured { Headers::Structured } else { Headers::Simple };
         let terms = Terms { headers, ..Terms::default() };
-        let (command, flags) = (CommandNumber(command), CommandFlags(flags));
+        let command = CommandNumber(command);
+        let flags = CommandFlags(flags);
         let request = RequestHeader { flags, command, cookie: 1, offset, bytes };
         validate(&request, export, &terms, &Limits::default()).err().map(|refused| refused.errno)
     }
@@ -269,7 +270,9 @@ mod tests {
         const NO_HOLE: u16 = 2;
         const DF: u16 = 4;
         const FAST: u16 = 16;
-        let (fine, invalid, space) = (None, Some(NbdErrno::EINVAL), Some(NbdErrno::ENOSPC));
+        let fine = None;
+        let invalid = Some(NbdErrno::EINVAL);
+        let space = Some(NbdErrno::ENOSPC);
         let end = 64 * MIB;
         let table: &[(u16, u16, u64, u64, Option<NbdErrno>)] = &[
             // In range, on either edge.

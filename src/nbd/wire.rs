@@ -340,7 +340,8 @@ mod tests {
         check(option, |h, out| h.encode(out), |b| OptionHeader::decode(b), OptionHeader::BYTES);
         let reply = OptionReplyHeader { option: OptionKind::GO, reply: OptionReplyKind::ERR_POLICY, bytes: 9 };
         check(reply, |h, out| h.encode(out), |b| OptionReplyHeader::decode(b), OptionReplyHeader::BYTES);
-        let (flags, command) = (CommandFlags::FUA, CommandNumber::WRITE);
+        let flags = CommandFlags::FUA;
+        let command = CommandNumber::WRITE;
         let request = RequestHeader { flags, command, cookie: 1 << 63, offset: 1 << 40, bytes: 512 };
         check(request, |h, out| h.encode(out), |b| RequestHeader::decode(b), RequestHeader::BYTES);
         let simple = SimpleReply { errno: 5, cookie: 6 };

@@ -81,7 +81,8 @@ fn open(path: &Path) -> Result<DiskImage, ExtractError> {
 
 /// Returns the number of damaged blocks and the offset of the first, if there are any.
 fn copy(image: &mut DiskImage, file: &File, is_forced: bool) -> io::Result<Option<(u64, u64)>> {
-    let (bytes, blocks) = (image.chain().bytes(), image.blocks());
+    let bytes = image.chain().bytes();
+    let blocks = image.blocks();
     let mut damage = None;
     for first in (0..blocks).step_by(STEP_BLOCKS as usize) {
         let step = first..blocks.min(first + STEP_BLOCKS);

@@ -50,7 +50,8 @@ pub enum ScanError {
 
 impl FoundDisk {
     fn read(name: Name, label: &str, path: PathBuf, stored: &[u8]) -> Self {
-        let (id, is_layer) = (DiskId(name.id), name.form.is_layer());
+        let id = DiskId(name.id);
+        let is_layer = name.form.is_layer();
         let description = decode(stored).filter(|it| it.disk.id == id);
         let metadata = if is_layer { None } else { read_found_metadata(&path) };
         let modified = path.metadata().ok().filter(|it| it.is_file()).and_then(|it| it.modified().ok());

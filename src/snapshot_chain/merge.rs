@@ -134,7 +134,8 @@ impl Merge<'_> {
     /// This is the only change in place. The layer covers each changed block until the end, so a crash only repeats the work.
     fn fold(&self) -> io::Result<()> {
         let regions = self.check_room_for_fold()?;
-        let (store, folding) = (&*self.family.store, Form::Folding.of(self.header.parent));
+        let store = &*self.family.store;
+        let folding = Form::Folding.of(self.header.parent);
         let name = self.child.with_view(|view| Ok(view.image.name))?;
         if name != folding {
             self.family.rename(name, folding)?;
@@ -163,7 +164,8 @@ impl Merge<'_> {
         let length = self.child.region_blocks();
         let mut regions = BTreeSet::new();
         let mut search = HoleSearch::default();
-        let (mut all_bytes, mut new_bytes) = (0, 0);
+        let mut all_bytes = 0;
+        let mut new_bytes = 0;
         let image = self.child.with_view(|view| Ok(view.image.name))?;
         let mut disk = open_existing(&*self.family.store, image, Access::Read)?;
         self.for_each_run(1, &mut |run| {
@@ -242,7 +244,8 @@ impl Merge<'_> {
     /// Writes all of the child's snapshot as a new image.
     fn flatten(&self) -> io::Result<()> {
         let Header { id, bytes, has_checksums, .. } = self.header;
-        let (holes, store) = (self.check_room_for_image()?, &self.family.store);
+        let holes = self.check_room_for_image()?;
+        let store = &self.family.store;
         let geometry = self.child.with_view(|view| Ok(view.image.geometry()))?;
         let disk_bytes = if has_checksums { geometry.usable_bytes_for(bytes) + BLOCK_BYTES } else { bytes };
         let mut disk = ReadBack::new(store.create_image(id, disk_bytes)?)?;

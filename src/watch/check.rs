@@ -150,7 +150,8 @@ fn lag_failure(status: &ResourceStatus, lag_bytes: Option<u64>) -> Option<String
 }
 
 fn missing_service(view: &NodeView, resource: Option<&str>) -> Option<String> {
-    let (cluster, here) = (view.cluster.as_ref()?, &view.node);
+    let cluster = view.cluster.as_ref()?;
+    let here = &view.node;
     let volumes = cluster.volumes.iter().filter(|it| resource.is_none_or(|only| only == it.resource));
     volumes.flat_map(|it| &it.dependents).find_map(|name| {
         let lines = || cluster.services.iter().filter(|it| it.service.split(':').next() == Some(name));

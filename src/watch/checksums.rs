@@ -33,7 +33,9 @@ pub fn view(status: &ChecksumStatus) -> ChecksumView {
 ///
 /// Unverified blocks are a warning only if copies differ in them, because a mere crash leaves some.
 pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<Finding> {
-    let (mut found, bad, undecided) = (Vec::new(), status.bad_blocks, status.undecided_blocks);
+    let mut found = Vec::new();
+    let bad = status.bad_blocks;
+    let undecided = status.undecided_blocks;
     if let Some(offset) = status.bad_offsets.first() {
         found.push(Code::BadBlocks.finding(
             name,

@@ -27,7 +27,8 @@ pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
     for (name, volume) in &state.catalog.volumes {
         view.attachments.extend(volume.attachment.clone().map(|it| (name.clone(), attachment_view(it))));
         for (_, lost) in volume.lost_attachments.iter().filter(|(node, _)| state.members.contains_key(*node)) {
-            let (attachment, reason) = (attachment_view(lost.attachment.clone()), lost.reason.clone());
+            let attachment = attachment_view(lost.attachment.clone());
+            let reason = lost.reason.clone();
             view.lost_attachments.push(build!(LostAttachmentView { volume: name.clone(), attachment, reason }));
         }
     }
@@ -51,7 +52,8 @@ pub fn members(state: &ClusterState, facts: &MemberFacts) -> Vec<MemberView> {
         }
     }
     let present_votes = |it: &MemberView| facts.votes.get(&it.name).copied().filter(|_| it.is_online);
-    let (all, present): (usize, usize) = (facts.votes.values().sum(), members.iter().filter_map(present_votes).sum());
+    let all: usize = facts.votes.values().sum();
+    let present: usize = members.iter().filter_map(present_votes).sum();
     for member in &mut members {
         member.is_needed_for_quorum = present_votes(member).is_some_and(|own| own > 0 && 2 * (present - own) <= all);
     }

@@ -13,14 +13,17 @@ pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
     if status.copies.is_empty() {
         return status.problem.iter().map(|problem| format!("{name}: {problem}")).collect();
     }
-    let (in_sync, listed, minimum) = (status.in_sync_count(), status.disks().count(), status.minimum);
+    let in_sync = status.in_sync_count();
+    let listed = status.disks().count();
+    let minimum = status.minimum;
     let mut lines =
         vec![format!("{name}: {in_sync} of {listed} copies are in the in-sync set; the minimum is {minimum}")];
     let facts =
         status.lacks_quorum.then(|| below_minimum(minimum)).into_iter().chain(status.disks().filter_map(copy_fact));
     lines.extend(facts.map(|fact| format!("{name}: {fact}")));
     for verify in &status.verify {
-        let (number, percent) = (verify.volume, verify.done_percent);
+        let number = verify.volume;
+        let percent = verify.done_percent;
         lines.extend(verify.is_running.then(|| format!("{name}/{number}: verify is {percent} % done")));
         lines.extend(findings(verify).into_iter().map(|fact| format!("{name}/{number}: warning: {fact}")));
     }
@@ -32,7 +35,8 @@ fn below_minimum(minimum: usize) -> String {
 }
 
 fn copy_fact(copy: &CopyDetail) -> Option<String> {
-    let (node, amount) = (&copy.node, size(copy.marked_kib * 1024));
+    let node = &copy.node;
+    let amount = size(copy.marked_kib * 1024);
     Some(match copy.lag_ms {
         Some(lag_ms) if copy.is_asynchronous => {
             let seconds = seconds(lag_ms);

@@ -374,7 +374,8 @@ fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &No
 
 fn add_volume_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, status: &ResourceStatus) {
     for volume in &status.volumes {
-        let (number, minor) = (volume.number.to_string(), volume.minor.to_string());
+        let number = volume.number.to_string();
+        let minor = volume.minor.to_string();
         let labels = [labels, &[("volume", &number), ("minor", &minor)]].concat();
         let verified = view.last_checks.verified_s.get(&format!("{}/{}", status.name, volume.number));
         samples.state("drbd_device_state", &labels, DiskState::ALL.iter().map(|it| it.name()), volume.disk.name());

@@ -103,13 +103,16 @@ fn progress(sync: SyncStatus) -> String {
 }
 
 fn traffic(samples: &[(u64, [Traffic; 2])], direction: usize) -> Option<String> {
-    let (mut speeds, mut latencies) = (Vec::new(), Vec::new());
+    let mut speeds = Vec::new();
+    let mut latencies = Vec::new();
     for pair in samples.windows(2) {
         let grown = |of: fn(Traffic) -> u64| of(pair[1].1[direction]).saturating_sub(of(pair[0].1[direction]));
         speeds.push(grown(|it| it.bytes) * 1000 / pair[1].0.saturating_sub(pair[0].0).max(1));
         latencies.push(grown(|it| it.waited_us) / grown(|it| it.requests).max(1));
     }
-    let (name, speed, latency) = (["reads", "writes"][direction], size(*speeds.last()?), latencies.last()?);
+    let name = ["reads", "writes"][direction];
+    let speed = size(*speeds.last()?);
+    let latency = latencies.last()?;
     Some(format!("  {name:6} {speed:>10}/s {:PLOT_SAMPLES$} {latency:>8} µs {}", plot(&speeds), plot(&latencies)))
 }
 

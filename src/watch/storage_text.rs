@@ -31,7 +31,8 @@ pub fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
 
 fn volume_line(volume: &VolumeView) -> String {
     let VolumeView { name, state, pool, .. } = volume;
-    let (size, count) = (format_size(volume.size), volume.snapshots.len());
+    let size = format_size(volume.size);
+    let count = volume.snapshots.len();
     match volume.snapshots.last().map(|snapshot| &snapshot.name) {
         None => format!("  * {name}: {state}, {size} in the pool {pool}, no snapshots"),
         Some(latest) if count == 1 => format!("  * {name}: {state}, {size} in the pool {pool}, the snapshot {latest}"),
@@ -41,7 +42,8 @@ fn volume_line(volume: &VolumeView) -> String {
 
 /// The note about the disks of a pool that belong to no volume, if it has any.
 pub fn unlisted_disks(pool: &PoolView) -> Option<String> {
-    let (node, paths) = (&pool.node, pool.unlisted_disks.join(", "));
+    let node = &pool.node;
+    let paths = pool.unlisted_disks.join(", ");
     let (directory, _) = pool.unlisted_disks.first()?.rsplit_once('/')?;
     let command = shell::command(&["pool", "scan", directory]);
     Some(format!(
@@ -53,7 +55,8 @@ fn pool_line(pool: &PoolView) -> String {
     let PoolView { name, node, .. } = pool;
     match &pool.usage {
         Some(usage) => {
-            let (free, total) = (format_size(usage.free), format_size(usage.total));
+            let free = format_size(usage.free);
+            let total = format_size(usage.total);
             format!("  * {name} on {node}: {free} of {total} free")
         }
         None => {
@@ -80,7 +83,8 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
             found.push(Code::InProgress.finding(name, fact, rule, format!("shimai snapshot list {name}")));
         }
         if !record.incoming.is_empty() && !record.is_lost() {
-            let (sources, nodes) = (list(record.parts.keys()), list(record.incoming.keys()));
+            let sources = list(record.parts.keys());
+            let nodes = list(record.incoming.keys());
             let fact = format!("the snapshot {snapshot} has yet to be copied from {sources} to {nodes}");
             let rule = "a copy that is in sync gets the snapshot from an online node that has it";
             found.push(Code::InProgress.finding(name, fact, rule, format!("shimai snapshot list {name}")));
@@ -138,7 +142,8 @@ pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> 
 
 /// Explains the changes of a volume's hosts that are in progress or due.
 pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
-    let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after").filter(|time| *time != "off"));
+    let name = &volume.name;
+    let rebuild_after = volume.options.get("rebuild-after").filter(|time| *time != "off");
     let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
     let explain = |host: &CopyView| {
         let node = &host.node;
@@ -200,7 +205,8 @@ pub fn failing_step(name: &str, node: &str, problem: &str) -> Finding {
 
 /// Explains a pool that could not be measured.
 pub fn unusable_pool(pool: &PoolView) -> Option<Finding> {
-    let (node, error) = (&pool.node, pool.error.as_ref()?);
+    let node = &pool.node;
+    let error = pool.error.as_ref()?;
     let rule = "a node creates and deletes no disks in a pool that it cannot reach";
     Some(
         Code::PoolUnusable
@@ -211,7 +217,9 @@ pub fn unusable_pool(pool: &PoolView) -> Option<Finding> {
 
 fn waiting(name: &str, operation: &Operation) -> Finding {
     let at = |stage| list(operation.nodes.iter().filter(|(_, it)| it.stage == stage).map(|(node, _)| node));
-    let (command, preparing, stopping) = (operation.kind.command(), at(Stage::Planned), at(Stage::Prepared));
+    let command = operation.kind.command();
+    let preparing = at(Stage::Planned);
+    let stopping = at(Stage::Prepared);
     let (fact, rule) = if !preparing.is_empty() {
         let fact = format!("`shimai {command}` is waiting for the disks on {preparing}");
         (fact, "the operation is undone if one of its nodes fails before it is committed")
@@ -268,7 +276,8 @@ mod tests {
     use super::*;
 
     fn catalog(change: impl FnOnce(&mut Volume)) -> Catalog {
-        let (mut catalog, mut volume) = (Catalog::default(), Volume::default());
+        let mut catalog = Catalog::default();
+        let mut volume = Volume::default();
         volume.id = 7;
         change(&mut volume);
         catalog.volumes.insert("data".into(), volume);

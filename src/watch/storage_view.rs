@@ -281,7 +281,10 @@ pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> Operation
         Some(Ok(())) => (OperationState::Succeeded, None),
         Some(Err(error)) => (OperationState::Failed, Some(api_error(error))),
     };
-    let (id, key, started, ended) = (Id(id), key.map(|key| key.text), started.0, ended.map(|at| at.0));
+    let id = Id(id);
+    let key = key.map(|key| key.text);
+    let started = started.0;
+    let ended = ended.map(|at| at.0);
     build!(OperationView { id, command, volume, object, caller, key, state, started, ended, activity, obstacle, error })
 }
 

@@ -102,7 +102,9 @@ fn services(cluster: &Overview, managed: &ManagedVolumes<'_>) -> Vec<ServiceSumm
     let mut rows: Vec<ServiceSummary> = Vec::new();
     let unmanaged = managed.state.configuration().map(management_marks).unwrap_or_default();
     for line in cluster.services.iter().filter(|it| !managed.services.contains_key(&it.service)) {
-        let (name, state, nodes) = (line.service.clone(), line.role.to_lowercase(), line.nodes.clone());
+        let name = line.service.clone();
+        let state = line.role.to_lowercase();
+        let nodes = line.nodes.clone();
         match rows.iter_mut().find(|row| row.name == name && row.state == state) {
             Some(row) => row.nodes.extend(nodes),
             None => {

@@ -30,7 +30,9 @@ fn each_node_state_passes_the_expected_checks() {
         cluster: Some(Overview { has_quorum, services, volumes: vec![volume.clone()], ..Overview::default() }),
         ..healthy()
     };
-    let (service, role, next_nodes) = ("web".into(), "Stopped".into(), vec!["alpha".into()]);
+    let service = "web".into();
+    let role = "Stopped".into();
+    let next_nodes = vec!["alpha".into()];
     let starts = ServiceLine { service, role, nodes: Vec::new(), next_role: None, next_nodes, reason: None };
     let unrelated = member(true, vec![ServiceLine { service: "mail".into(), ..starts.clone() }]);
     assert_eq!(evaluate(&unrelated, Check::Health, CheckScope::default()), None);

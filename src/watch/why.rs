@@ -78,7 +78,9 @@ impl Why {
 
     /// The text, in paragraphs. Consequences are indented below their cause, and do not repeat its command.
     pub fn text(&self) -> Vec<String> {
-        let (findings, mut paragraphs, mut advised) = (self.findings(), Vec::new(), None);
+        let findings = self.findings();
+        let mut paragraphs = Vec::new();
+        let mut advised = None;
         for finding @ Finding { subject, fact, rule, follows, .. } in &findings {
             let next = self.next(finding).filter(|command| follows.is_none() || advised.as_ref() != Some(command));
             let mut lines = vec![format!("{subject}: {fact}"), format!("    rule: {rule}")];

@@ -45,7 +45,10 @@ impl CheckpointMessage {
     pub(super) const BYTES_MAX: u32 = Self::BYTES_MIN + PAGE_BYTES as u32;
 
     pub(super) fn decode(fields: &mut Fields) -> Result<Self, WireError> {
-        let (id, kind, round, number) = (CheckpointId(fields.u64()?), fields.u32()?, fields.u32()?, fields.u64()?);
+        let id = CheckpointId(fields.u64()?);
+        let kind = fields.u32()?;
+        let round = fields.u32()?;
+        let number = fields.u64()?;
         let content = match kind {
             0 => CheckpointContent::Has,
             1 => CheckpointContent::Forgot,

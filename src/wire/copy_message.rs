@@ -321,9 +321,11 @@ mod tests {
     }
 
     fn any_status() -> impl Strategy<Value = CopyMessage> {
-        let (disk, lag) = (proptest::sample::select(DiskState::ALL), proptest::option::of(0..UNKNOWN_LAG));
+        let disk = proptest::sample::select(DiskState::ALL);
+        let lag = proptest::option::of(0..UNKNOWN_LAG);
         (any::<([bool; 3], [u64; 4], u16)>(), disk, lag).prop_map(|((flags, numbers, log_slots), disk, lag_ms)| {
-            let ([is_primary, is_paused, wants_full_resync], [generation, sectors, capacity, epoch]) = (flags, numbers);
+            let [is_primary, is_paused, wants_full_resync] = flags;
+            let [generation, sectors, capacity, epoch] = numbers;
             let generation = GenerationId(generation);
             let status = NodeStatus {
                 is_primary,
@@ -343,9 +345,10 @@ mod tests {
 
     fn any_begin_session() -> impl Strategy<Value = CopyMessage> {
         (any::<([bool; 4], [u64; 4], u32)>(), any_node()).prop_map(|((flags, numbers, copies), source)| {
-            let ([is_required, is_full, must_merge, is_compared], [epoch, expected, generation, sectors]) =
-                (flags, numbers);
-            let (expected_generation, generation) = (GenerationId(expected), GenerationId(generation));
+            let [is_required, is_full, must_merge, is_compared] = flags;
+            let [epoch, expected, generation, sectors] = numbers;
+            let expected_generation = GenerationId(expected);
+            let generation = GenerationId(generation);
             CopyMessage::BeginSession(SessionTerms {
                 epoch,
                 expected_generation,

@@ -80,7 +80,8 @@ pub enum RepairStep {
 impl Extension {
     /// Appends the header and the head to `out`. Returns the payload that follows them, if any.
     pub fn encode(&self, version: u32, volume: VolumeNumber, out: &mut BytesMut) -> Option<Bytes> {
-        let (start, header) = (out.len(), header_bytes(version));
+        let start = out.len();
+        let header = header_bytes(version);
         out.put_bytes(0, header);
         let payload = match self {
             Self::Record(record) => {
@@ -208,7 +209,8 @@ impl RepairStep {
             0 => Self::Offer { keeps_undo: flag(body)? },
             1 => Self::ListMarks { from: body.try_get_u64().ok()? },
             2 => {
-                let (has_more, mut ranges) = (flag(body)?, Vec::new());
+                let has_more = flag(body)?;
+                let mut ranges = Vec::new();
                 while !body.is_empty() {
                     ranges.push(range(body)?);
                 }

@@ -132,7 +132,9 @@ impl HealingMessage {
         if body.try_get_u32().ok()? != crc32c::crc32c(body) {
             return None;
         }
-        let (kind, flag, id) = (body.try_get_u8().ok()?, body.try_get_u8().ok()? != 0, body.try_get_u64().ok()?);
+        let kind = body.try_get_u8().ok()?;
+        let flag = body.try_get_u8().ok()? != 0;
+        let id = body.try_get_u64().ok()?;
         Some(match kind {
             0 => {
                 let blocks = get_range(body).filter(|it| it.end - it.start <= ASKED_BLOCKS_MAX)?;
@@ -185,7 +187,9 @@ impl Fix {
     }
 
     fn decode(body: &mut Bytes) -> Option<Self> {
-        let (block, entry, crc) = (get_block(body)?, get_entry(body)?, body.try_get_u32().ok()?);
+        let block = get_block(body)?;
+        let entry = get_entry(body)?;
+        let crc = body.try_get_u32().ok()?;
         let remedy = match body.try_get_u8().ok()? {
             0 => Remedy::Confirm,
             1 => Remedy::Adopt,
@@ -226,7 +230,8 @@ fn get_range(body: &mut Bytes) -> Option<Range<u64>> {
 }
 
 fn get_entry(body: &mut Bytes) -> Option<Entry> {
-    let (state, crc) = (body.try_get_u8().ok()?, body.try_get_u32().ok()?);
+    let state = body.try_get_u8().ok()?;
+    let crc = body.try_get_u32().ok()?;
     [Entry::Unknown, Entry::Hint(crc), Entry::Sure(crc), Entry::Bad(crc)].get(usize::from(state)).copied()
 }
 

@@ -13,8 +13,10 @@ pub(super) const BYTES: u32 = 6 * 8 + 2 * NAME_BYTES_MAX;
 pub(super) fn decode(fields: &mut Fields) -> Result<Introduction, WireError> {
     let membership_epoch = MembershipEpoch { number: fields.u64()?, random: fields.u64()? };
     let incarnation = Incarnation { counter: fields.u64()?, random: fields.u64()? };
-    let (epoch, floor) = (Some(fields.u64()?).filter(|epoch| *epoch > 0), fields.u64()?);
-    let (resource, node) = (fields.name(NAME_BYTES_MAX as usize)?, fields.name(NAME_BYTES_MAX as usize)?);
+    let epoch = Some(fields.u64()?).filter(|epoch| *epoch > 0);
+    let floor = fields.u64()?;
+    let resource = fields.name(NAME_BYTES_MAX as usize)?;
+    let node = fields.name(NAME_BYTES_MAX as usize)?;
     Ok(Introduction { membership_epoch, resource, node, incarnation, epoch, floor })
 }
 

@@ -63,12 +63,14 @@ impl ResyncMessage {
         Some(match body.try_get_u8().ok()? {
             0 => Self::Poll { size_class: body.try_get_u8().ok()? },
             1 => {
-                let (good_copies, yielding) = (body.try_get_u8().ok()?, body.try_get_u32().ok()?);
+                let good_copies = body.try_get_u8().ok()?;
+                let yielding = body.try_get_u32().ok()?;
                 let mut count = || body.try_get_u64().ok();
                 Self::Load(SourceLoad { requests: [count()?, count()?, count()?], good_copies, yielding })
             }
             2 => {
-                let (range, mut digest) = (decode_range(body)?, [0_u8; 64]);
+                let range = decode_range(body)?;
+                let mut digest = [0_u8; 64];
                 body.try_copy_to_slice(&mut digest).ok()?;
                 Self::Compare(range, Bytes::copy_from_slice(&digest))
             }
@@ -81,7 +83,8 @@ impl ResyncMessage {
 }
 
 fn decode_range(body: &mut Bytes) -> Option<SectorRange> {
-    let (sector, bytes) = (body.try_get_u64().ok()?, u64::from(body.try_get_u32().ok()?));
+    let sector = body.try_get_u64().ok()?;
+    let bytes = u64::from(body.try_get_u32().ok()?);
     let is_valid = sector < u64::MAX / SECTOR_BYTES / 2
         && (1..=u64::from(HOLE_BYTES_MAX)).contains(&bytes)
         && bytes.is_multiple_of(SECTOR_BYTES);

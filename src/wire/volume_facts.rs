@@ -229,7 +229,8 @@ impl Divergence {
         let mut ranges = Vec::new();
         let mut earliest = 0;
         while !fields.is_empty() {
-            let (first, end) = (fields.u64()?, fields.u64()?);
+            let first = fields.u64()?;
+            let end = fields.u64()?;
             if first < earliest || end <= first || end > DEVICE_BLOCKS_MAX {
                 return Err(WireError::BadRange {
                     command: fields.command(),

@@ -39,7 +39,8 @@ impl Network {
         ip(&["-n", &switch, "link", "add", "switch0", "type", "bridge", "forward_delay", "0"]);
         ip(&["-n", &switch, "link", "set", "switch0", "up"]);
         for (index, host) in HOSTS.into_iter().enumerate() {
-            let (namespace, port) = (network.namespace(host), format!("port-{host}"));
+            let namespace = network.namespace(host);
+            let port = format!("port-{host}");
             ip(&["netns", "add", &namespace]);
             ip(&["link", "add", "eth0", "netns", &namespace, "type", "veth", "peer", "name", &port, "netns", &switch]);
             ip(&["-n", &switch, "link", "set", &port, "master", "switch0", "up"]);

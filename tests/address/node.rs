@@ -94,7 +94,8 @@ pub(crate) fn run_node(name: &str) {
         let address = SocketAddr::new(address.parse().expect("it is an address"), PORT);
         let socket =
             tcp::listener(address, &tcp::StreamOptions::default()).expect("the port is free in a new namespace");
-        let (listener, name) = (TcpListener::from(socket), name.to_owned());
+        let listener = TcpListener::from(socket);
+        let name = name.to_owned();
         thread::spawn(move || {
             listener.incoming().flatten().for_each(|mut client| drop(client.write_all(name.as_bytes())))
         });
@@ -106,7 +107,8 @@ pub(crate) fn run_node(name: &str) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let addresses = runtime.block_on(async { Addresses::begin() }).expect("the test runs as root");
-    let (mut renewals, mut kept) = (BTreeMap::new(), None);
+    let mut renewals = BTreeMap::new();
+    let mut kept = None;
     for line in std::io::stdin().lines() {
         let line = line.expect("commands are UTF-8");
         let reply = match line.split_once(' ') {

@@ -170,7 +170,8 @@ fn link() {
 fn route() {
     let network = Network::new();
     let mut a = Node::start(&network, "a");
-    let (ipv4, ipv6) = ("10.78.0.0/24", "2001:db8:78::/64");
+    let ipv4 = "10.78.0.0/24";
+    let ipv6 = "2001:db8:78::/64";
     a.request_ok(&format!("start web permanent ip={IPV4},{IPV6}"));
     a.request_ok(&format!("start web lease ip={IPV4},{IPV6}"));
     a.signal(Signal::SIGSTOP);
@@ -191,7 +192,8 @@ fn route() {
 fn restart() {
     let network = Network::new();
     let mut a = Node::start(&network, "a");
-    let (permanent, leased) = ("10.78.0.110,2001:db8:78::110", "10.78.0.120,2001:db8:78::120");
+    let permanent = "10.78.0.110,2001:db8:78::110";
+    let leased = "10.78.0.120,2001:db8:78::120";
     a.request_ok(&format!("start lasting permanent ip={permanent}"));
     a.request_ok(&format!("start lent lease ip={leased}"));
     drop(a);

@@ -247,7 +247,8 @@ fn writes_made_alone_on_a_removed_copy_are_kept_until_its_disk_is_imported() {
 fn pair_is_converted_without_its_crashed_primary_and_back_with_it() {
     let mut lab = VolumeLab::new();
     create_with_snapshot(&lab, "data", "alpha,bravo");
-    let (lost, disks) = (lab.primary("data"), lab.copies("data"));
+    let lost = lab.primary("data");
+    let disks = lab.copies("data");
     lose(&mut lab, lost);
     assert!(lab.ok(2, "volume convert data --multi-copy").contains("multi-copy rules"));
     lab.fill("data", 3);

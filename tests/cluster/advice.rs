@@ -27,7 +27,8 @@ fn tolerated_losses(lab: &VolumeLab) -> usize {
 /// Runs each `shimai` command that the output of `source` advises. Writes must work after each, and the volume must
 /// tolerate as many losses after the last as before the first. Returns the number of commands.
 fn follow(lab: &VolumeLab, side: usize, source: &str) -> usize {
-    let (before, text) = (tolerated_losses(lab), lab.ok(side, source));
+    let before = tolerated_losses(lab);
+    let text = lab.ok(side, source);
     let lines = text.lines().filter(|line| line.starts_with(' ')).map(|line| line.trim().trim_start_matches("next: "));
     let lines: Vec<&str> = lines.filter(|line| line.starts_with("shimai ")).collect();
     for line in &lines {
@@ -129,7 +130,8 @@ fn lost_node_is_one_cause_and_standby_of_the_last_copy_warns() {
         // A lease can lapse on a busy machine, which counts as a failure.
         lab.node(0).shimai(&["resource", "cleanup"]);
         let json: Value = serde_json::from_str(&lab.ok(THIRD, "cluster status --json")).unwrap();
-        let (health, top) = (&json["health"], lab.node(0).shimai(&["top", "-1"]).out);
+        let health = &json["health"];
+        let top = lab.node(0).shimai(&["top", "-1"]).out;
         let is_grouped = items(&health["causes"]).count() == 1 && items(&health["warnings"]).count() > 4;
         let is_shown = top.contains("WARNINGS: 1\n") && top.contains("- data, logs: only alpha has");
         (is_grouped && is_shown).then_some(()).ok_or(format!("{health}\n{top}"))

@@ -91,12 +91,13 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     wait_for(&service, &[&["Node 'alpha' is now 'member'"]]);
     let timeline = |side: usize| lab.nodes[side].shimai(&["timeline", "-1", &after, "--lang", "en"]).out;
     until("both nodes show the same timeline", WAIT_TIMEOUT, || {
-        let (one, other) = (timeline(0), timeline(1));
+        let one = timeline(0);
+        let other = timeline(1);
         if one == other && one.contains("Node alpha has joined") { Ok(()) } else { Err(format!("{one}\n{other}")) }
     });
     // On a busy machine alpha may have been lost more than once, and bravo sent an alert each time.
-    let (service, output) =
-        (fs::read_to_string(service).unwrap(), lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]));
+    let service = fs::read_to_string(service).unwrap();
+    let output = lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]);
     let late = service.matches("Node 'alpha' is now 'lost'").count() > output.matches("Node alpha is lost").count();
     println!("{output}\n{service}");
     assert!(!late, "alpha raised an alert for an old event");
@@ -114,7 +115,8 @@ impl Drop for TrapDaemon {
 #[test]
 fn failover_sends_snmp_traps() {
     let mut lab = Lab::new();
-    let (dir, log) = (lab.scratch().join("snmp"), lab.scratch().join("traps"));
+    let dir = lab.scratch().join("snmp");
+    let log = lab.scratch().join("traps");
     fs::create_dir(&dir).unwrap();
     for (name, text) in MIBS {
         fs::write(dir.join(name), format!("{name} DEFINITIONS ::= BEGIN\n{text}\nEND\n")).unwrap();
@@ -128,8 +130,8 @@ fn failover_sends_snmp_traps() {
     wait_for(&log, &[&["NET-SNMP version"]]);
 
     find("snmptrap");
-    let (persistent, dirs) =
-        (format!("SNMP_PERSISTENT_DIR={0}", dir.display()), format!("MIBDIRS={}:/usr/share/snmp/mibs", dir.display()));
+    let persistent = format!("SNMP_PERSISTENT_DIR={0}", dir.display());
+    let dirs = format!("MIBDIRS={}:/usr/share/snmp/mibs", dir.display());
     create(&lab, "alert_snmp.sh.sample", &[&persistent, &dirs, "MIBS=PACEMAKER-MIB:HOST-RESOURCES-MIB"], TRAPS);
     lab.kill(0);
     // The OIDs come from Pacemaker's MIB: node, resource, operation and description.

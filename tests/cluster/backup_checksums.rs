@@ -64,8 +64,10 @@ fn chain_of_a_third_copy_takes_up_a_block_that_is_healed_on_another() {
     lab.ok(0, "volume create data --size 4M --copies 3");
     lab.wait_until_idle();
     lab.fill("data", 7);
-    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
-    let (damaged, third) = ((primary + 1) % 3, (primary + 2) % 3);
+    let primary = lab.primary("data");
+    let disks = lab.copies("data");
+    let damaged = (primary + 1) % 3;
+    let third = (primary + 2) % 3;
     let backup = format!("backup data {}", lab.scratch().display());
     lab.ok(third, &backup);
     // The crash leaves the block unverified, so a backup could have read it.

@@ -106,7 +106,8 @@ fn grown_volume_keeps_its_checksums_and_a_new_copy_gets_no_damage(rules: Rules) 
     lab.ok(2, "volume add-copy data charlie");
     lab.wait_until_idle();
     // A pair restarts for its third copy. Until both old copies are connected again, a damaged block stays marked as bad.
-    let (disk, expected) = (&lab.copies("data")[2], [vec![7; 1 << 20], vec![0; 5 << 20]].concat());
+    let disk = &lab.copies("data")[2];
+    let expected = [vec![7; 1 << 20], vec![0; 5 << 20]].concat();
     until("the new copy has no damage", WAIT_TIMEOUT, || {
         (read_at(disk, 0, 6 << 20) == expected).then_some(()).ok_or("other data")
     });
@@ -124,7 +125,8 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
         lab.ok(2, "volume set data quorum=off");
     }
     lab.open(primary, "data").write(600 * BLOCK, &[7; 8192]).unwrap();
-    let (before, writer) = (lengths(), Writer::start(vec![local_connector(lab.socket(primary, "data"))], 1));
+    let before = lengths();
+    let writer = Writer::start(vec![local_connector(lab.socket(primary, "data"))], 1);
     lab.kill(1 - primary);
     lab.wait_for_members();
     let output = lab.ok(2, "volume set data checksums=on");
@@ -159,7 +161,8 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
 fn replaced_disk_stays_while_it_has_the_only_intact_block(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     let (primary, disks) = create(&lab, if rules == Rules::MultiCopy { "--size 4M quorum=off" } else { "--size 4M" });
-    let (other, old) = (1 - primary, &disks[1 - primary]);
+    let other = 1 - primary;
+    let old = &disks[1 - primary];
     damage(&disks[primary], 9);
     lab.ok(2, &format!("volume replace-disk data {}", NAMES[other]));
     let warning = format!("the old disk {} may have", old.display());
@@ -191,8 +194,10 @@ fn repair_does_not_overwrite_the_only_intact_copy_while_it_is_absent() {
     lab.ok(0, "volume create data --size 4M --copies 3");
     lab.wait_until_idle();
     lab.fill("data", 7);
-    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
-    let (absent, other) = ((primary + 1) % 3, (primary + 2) % 3);
+    let primary = lab.primary("data");
+    let disks = lab.copies("data");
+    let absent = (primary + 1) % 3;
+    let other = (primary + 2) % 3;
     lab.kill(absent);
     lab.wait_for_members();
     [primary, other].into_iter().for_each(|side| damage(&disks[side], 9));

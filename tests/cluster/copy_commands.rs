@@ -29,7 +29,8 @@ impl VolumeLab {
     /// Stops the writer, and asserts that all copies become equal and have every acknowledged write.
     pub(crate) fn finish(&self, writer: Writer) {
         writer.wait_for(50, WAIT_TIMEOUT);
-        let (ledger, copies) = (writer.stop(), self.copies("data"));
+        let ledger = writer.stop();
+        let copies = self.copies("data");
         until("the copies are equal", WAIT_TIMEOUT, || {
             copies[1..].iter().find_map(|other| first_difference(&copies[0], other, 4 * MIB)).map_or(Ok(()), Err)
         });
@@ -93,7 +94,8 @@ fn three_copies_stay_redundant_after_a_failover_and_refuse_bad_changes() {
 fn force_on_a_primary_below_the_minimum_names_the_option_that_resumes_writes() {
     let lab = VolumeLab::new();
     lab.ok(0, &format!("{CREATE} --copies 3"));
-    let (primary, writer) = (lab.primary("data"), lab.writer("data"));
+    let primary = lab.primary("data");
+    let writer = lab.writer("data");
     (1..3).for_each(|other| drop(lab.ok((primary + other) % 3, "detach data")));
     lab.wait_for_output(primary, "why data", "fewer than 2 copies are in sync and reachable");
     lab.assert_refused(primary, "primary --force --yes data", "next: shimai volume set data quorum=off");

@@ -46,7 +46,8 @@ fn postgresql_keeps_every_row_through_add_replace_remove_and_a_change_of_site() 
     cluster.sh(0, &format!("shimai resource create server {server}"));
     until("the table is created", LONG, || query(&cluster, "CREATE TABLE IF NOT EXISTS t (n int)"));
 
-    let (is_stopping, committed) = (AtomicBool::new(false), Mutex::new(Vec::new()));
+    let is_stopping = AtomicBool::new(false);
+    let committed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&is_stopping);
         scope.spawn(|| {
@@ -75,7 +76,8 @@ fn postgresql_keeps_every_row_through_add_replace_remove_and_a_change_of_site() 
 
 fn postgresql_passes_amcheck_after_1000_blocks_were_damaged(rules: Rules) {
     find("psql");
-    let (cluster, copies) = (Machines::new(), if rules == Rules::Pair { 2 } else { 3 });
+    let cluster = Machines::new();
+    let copies = if rules == Rules::Pair { 2 } else { 3 };
     cluster.sh(0, &format!("shimai volume create data --size 96M --copies {copies} --mount /srv/data --fs ext4"));
     let as_postgres =
         |line: &str| cluster.sh(cluster.mounted(), &format!("cd /; runuser -u postgres -- {PROGRAMS}/{line}"));

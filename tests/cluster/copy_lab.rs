@@ -55,7 +55,8 @@ fn configuration(hosts: &[Host], sections: &str, disk_of: impl Fn(usize) -> Path
     let mut text = format!("resource {RESOURCE} {{\n{FAST_OPTIONS}\n{sections}\ndevice minor 0; meta-disk internal;\n");
     for (side, host) in hosts.iter().enumerate() {
         let disk = if *host == Host::Diskless { "none".into() } else { disk_of(side) };
-        let (name, address) = (NAMES[side], address(side));
+        let name = NAMES[side];
+        let address = address(side);
         text += &format!("on {name} {{ node-id {side}; address {address}:{PORT}; disk {}; }}\n", disk.display());
         for (other, other_host) in hosts[..side].iter().enumerate() {
             let protocol = if [host, other_host].contains(&&Host::Remote) { 'A' } else { 'C' };
@@ -81,7 +82,8 @@ impl CopyLab {
         let text = text.replacen("disk {", &format!("disk {{{options}"), 1);
         let node = |(side, host): (usize, &Host)| {
             let disks = Vec::from_iter((*host != Host::Diskless).then(|| disk_of(side)));
-            let (name, namespace) = (NAMES[side], network.namespaces[side].clone());
+            let name = NAMES[side];
+            let namespace = network.namespaces[side].clone();
             let node = Node::new(name, namespace, dir.path().join(name), (disks, Vec::new()));
             fs::write(node.config(), &text).expect("the directory is writable");
             if let Some(disk) = node.disks.first() {
@@ -222,7 +224,8 @@ impl CopyLab {
         let slots = disks().count() as u32 - 1;
         let layout =
             Layout::compute(Format::V09, Placement::Internal, self.disk_bytes, slots, Striping::default()).unwrap();
-        let (offset, bytes) = (layout.bitmap, layout.bitmap_words_bytes_for(layout.usable_sectors));
+        let offset = layout.bitmap;
+        let bytes = layout.bitmap_words_bytes_for(layout.usable_sectors);
         until("the cleared bits are on the disks", WAIT_TIMEOUT, || {
             let marked = disks().find(|disk| read_at(disk, offset, bytes as usize).iter().any(|byte| *byte != 0));
             marked.map_or(Ok(()), |disk| Err(format!("{} has bits", disk.display())))

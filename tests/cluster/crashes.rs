@@ -5,7 +5,8 @@ use crate::lab::{LEASE, Lab, WAIT_TIMEOUT};
 #[test]
 fn the_other_node_is_promoted_when_the_primarys_daemon_is_killed() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(1), lab.observers());
+    let writer = lab.writer(1);
+    let observers = lab.observers();
     lab.kill(0);
     lab.wait_served_by(1);
     writer.wait_for(100, WAIT_TIMEOUT);
@@ -19,7 +20,8 @@ fn the_other_node_is_promoted_when_the_primarys_daemon_is_killed() {
 #[test]
 fn the_other_node_is_promoted_when_the_primarys_node_is_lost() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(2), lab.observers());
+    let writer = lab.writer(2);
+    let observers = lab.observers();
     lab.network.unplug(0);
     lab.kill(0);
     lab.wait_served_by(1);
@@ -30,7 +32,8 @@ fn the_other_node_is_promoted_when_the_primarys_node_is_lost() {
 #[test]
 fn graceful_shutdown_hands_the_volume_over_first() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(6), lab.observers());
+    let writer = lab.writer(6);
+    let observers = lab.observers();
     for side in 0..2 {
         lab.stop_daemon(side);
         assert!(lab.is_primary(1 - side), "the other one serves by now: {}", lab.summary());
@@ -43,7 +46,8 @@ fn graceful_shutdown_hands_the_volume_over_first() {
 #[test]
 fn reattached_disk_rejoins_the_in_sync_set_after_resync() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(7), lab.observers());
+    let writer = lab.writer(7);
+    let observers = lab.observers();
     lab.nodes[1].ok(&["detach", "data"]);
     writer.wait_for(100, WAIT_TIMEOUT);
     lab.nodes[1].ok(&["attach", "data"]);
@@ -54,7 +58,8 @@ fn reattached_disk_rejoins_the_in_sync_set_after_resync() {
 #[test]
 fn primary_keeps_serving_when_the_secondary_is_killed() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(3), lab.observers());
+    let writer = lab.writer(3);
+    let observers = lab.observers();
     lab.kill(1);
     writer.wait_for(500, WAIT_TIMEOUT);
     assert!(lab.is_primary(0), "nothing has moved");
@@ -64,7 +69,8 @@ fn primary_keeps_serving_when_the_secondary_is_killed() {
 #[test]
 fn volume_is_served_after_the_primary_is_killed_and_restarted_at_once() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(4), lab.observers());
+    let writer = lab.writer(4);
+    let observers = lab.observers();
     for _ in 0..2 {
         let side = lab.serving();
         lab.kill(side);
@@ -77,7 +83,8 @@ fn volume_is_served_after_the_primary_is_killed_and_restarted_at_once() {
 #[test]
 fn all_die_at_once_and_nothing_is_lost() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(5), lab.observers());
+    let writer = lab.writer(5);
+    let observers = lab.observers();
     (0..3).for_each(|side| lab.kill(side));
     lab.finish(writer, observers);
 }
@@ -85,7 +92,8 @@ fn all_die_at_once_and_nothing_is_lost() {
 #[test]
 fn the_last_copy_is_served_again_when_its_disk_is_back() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(8), lab.observers());
+    let writer = lab.writer(8);
+    let observers = lab.observers();
     lab.kill(1);
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
     for is_noticed in [false, true] {
@@ -105,7 +113,8 @@ fn copy_is_promotable_after_its_source_started_many_generations() {
     let mut lab = Lab::new();
     lab.kill(1);
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
-    let (writer, observers) = (lab.writer(9), lab.observers());
+    let writer = lab.writer(9);
+    let observers = lab.observers();
     lab.run(0, "disconnect data");
     for _ in 0..4 {
         lab.run(0, "new-current-uuid data");
@@ -124,7 +133,8 @@ fn copy_is_promotable_after_its_source_started_many_generations() {
 #[test]
 fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(10), lab.observers());
+    let writer = lab.writer(10);
+    let observers = lab.observers();
     lab.run(1, "resource meta data-clone is-managed=false");
     lab.kill(0);
     lab.wait_for_output(1, "status", "OFFLINE");

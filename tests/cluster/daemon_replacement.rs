@@ -19,7 +19,9 @@ fn replace_under_load(mut lab: Lab, sides: &[usize]) {
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["record"]["grant"][1].as_u64().unwrap()
     };
     let logs = |lab: &Lab| lab.nodes.each_ref().map(|node| fs::read_to_string(node.log()).unwrap_or_default());
-    let (writer, before, old_logs) = (lab.writer(44), tenure(&lab), logs(&lab));
+    let writer = lab.writer(44);
+    let before = tenure(&lab);
+    let old_logs = logs(&lab);
     for &side in sides {
         lab.wait_for_output(side, "replace-daemon --dry-run", "can be replaced");
         lab.nodes[side].replace_daemon();

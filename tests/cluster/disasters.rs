@@ -153,7 +153,8 @@ fn destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force(rules: Rule
     let mut lab = lab_with_volume(rules);
     lab.ok(0, "node standby alpha --wait");
     lab.fill("data", 3);
-    let (stale, _) = (scanned(&lab, &[0], "alpha", "behind"), scanned(&lab, &[0], "alpha", "snapshot"));
+    let stale = scanned(&lab, &[0], "alpha", "behind");
+    scanned(&lab, &[0], "alpha", "snapshot");
     assert_has(&lab.refused(0, &format!("volume import twin --disk {}", stale["disk"].as_str().unwrap())), "unused");
     [2, 0].into_iter().for_each(|side| drop(lab.ok(side, DESTROY)));
     lab.ok(0, &format!("cluster init lab --address {}", address(0)));

@@ -80,8 +80,10 @@ fn removed_copy_stays_while_it_has_the_only_intact_block() {
     lab.ok(0, "volume create data --size 4M --copies 3");
     lab.wait_until_idle();
     lab.fill("data", 7);
-    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
-    let (removed, other) = ((primary + 1) % 3, (primary + 2) % 3);
+    let primary = lab.primary("data");
+    let disks = lab.copies("data");
+    let removed = (primary + 1) % 3;
+    let other = (primary + 2) % 3;
     [primary, other].into_iter().for_each(|side| damage(&disks[side], 9));
     lab.ok(primary, &format!("volume remove-copy data {} --no-wait", NAMES[removed]));
     lab.wait_for_output(primary, "status", &format!("the old disk {} may have", disks[removed].display()));
@@ -103,7 +105,8 @@ fn replaced_disk_is_taken_back_and_the_lost_primary_keeps_its_later_writes(rules
     let mut lab = VolumeLab::under(rules);
     let (primary, disks) = create(&lab, "--size 16M c-plan-ahead=0 resync-rate=250k c-max-rate=250k");
     (1..16).for_each(|mib| lab.open(primary, "data").write(mib << 20, &vec![7; 1 << 20]).unwrap());
-    let (other, replace) = (1 - primary, format!("volume replace-disk data {}", NAMES[1 - primary]));
+    let other = 1 - primary;
+    let replace = format!("volume replace-disk data {}", NAMES[1 - primary]);
     lab.ok(other, &replace);
     lab.wait_for_output(other, "cstate data", "SyncTarget");
     lab.fill("data", 8);

@@ -123,7 +123,9 @@ fn cluster_is_formed_readdressed_and_shrunk_by_repeatable_requests() {
 fn volume_is_formatted_once_cloned_in_use_and_taken_over_by_a_node_without_a_copy() {
     let cluster = Machines::new();
     let api = [0, 1, 2].map(|side| Api(cluster.run_dir(side)));
-    let (name, size, nodes) = ("data".into(), Some(16 << 20), vec!["alpha".into(), "bravo".into()]);
+    let name = "data".into();
+    let size = Some(16 << 20);
+    let nodes = vec!["alpha".into(), "bravo".into()];
     api[2].volume_after(Action::CreateVolume(build!(CreateVolume {
         name,
         size,

@@ -56,7 +56,8 @@ impl Printed {
     /// Runs Python statements on the libnbd handle `h`, which leaves all checks to the server.
     fn libnbd(&self, statements: &str) -> Command {
         find("nbdsh");
-        let (mut command, uri) = (inside(&self.namespace, "/usr/bin/python3"), self.word("nbds://"));
+        let mut command = inside(&self.namespace, "/usr/bin/python3");
+        let uri = self.word("nbds://");
         let connect = format!("h.set_uri_allow_local_file(True); h.set_strict_mode(0); h.connect_uri('{uri}')");
         command.args(["-m", "nbd", "-c", &connect, "-c", statements, "-c", "h.shutdown()"]);
         command
@@ -147,7 +148,8 @@ fn cut_power_during_write(lab: &mut VolumeLab, side: usize, session: &mut Sessio
         let queues = |namespace: &str, end: &str| {
             run(inside(namespace, "ss").args(["-Htn", "state", "established", end, ":10808"]))
         };
-        let (server, client) = (queues(&lab.network.namespaces[side], "sport"), queues(&lab.network.hub, "dport"));
+        let server = queues(&lab.network.namespaces[side], "sport");
+        let client = queues(&lab.network.hub, "dport");
         let is_waiting = !server.starts_with("0 ") && client.split_whitespace().nth(1) == Some("0");
         // On a busy machine, the failover can come first.
         (is_waiting || fs::read(&session.log).unwrap().len() > known).then_some(()).ok_or(server + &client)
@@ -352,7 +354,8 @@ fn certificate_opens_only_the_live_contents_of_its_volumes() {
 
 #[test]
 fn commands_of_the_guide_give_a_working_disk() {
-    let (lab, mut text) = (VolumeLab::new(), String::new());
+    let lab = VolumeLab::new();
+    let mut text = String::new();
     for line in commands(section(include_str!("../../docs/guide/exports.md"), "Export a volume")) {
         let mut command = Command::new(SHIMAI);
         command.current_dir(lab.scratch()).env("SHIMAI_RUN_DIR", lab.node(0).run_dir());

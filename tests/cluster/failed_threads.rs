@@ -118,12 +118,15 @@ impl Drop for Frozen {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
 fn next_daemon_starts_beside_a_hung_pool_and_leaves_its_disk_alone() {
-    let (pool, mut lab) = (FileSystem::mount("mkfs.ext4", 96 << 20), VolumeLab::new());
+    let pool = FileSystem::mount("mkfs.ext4", 96 << 20);
+    let mut lab = VolumeLab::new();
     lab.ok(0, &format!("pool create own --dir {} --nodes alpha", pool.path().join("pool").display()));
     lab.ok(0, "volume create other --size 8M --nodes alpha,bravo");
     lab.ok(0, "volume create data --size 16M --nodes bravo,charlie --multi-copy");
     lab.ok(0, "volume add-copy data alpha --pool own");
-    let (writer, disk, frozen) = (start_writer(&lab), lab.copies("data").remove(0), Frozen(pool.path()));
+    let writer = start_writer(&lab);
+    let disk = lab.copies("data").remove(0);
+    let frozen = Frozen(pool.path());
     run(tool("fsfreeze").arg("--freeze").arg(&frozen.0));
     until("the helper runs", WAIT_TIMEOUT, || {
         let found = output(tool("pgrep").args(["-x", "exit-helper", "-P", &lab.node(0).process().to_string()]));

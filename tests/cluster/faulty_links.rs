@@ -23,7 +23,8 @@ impl VolumeLab {
     /// Starts a client that writes to a volume on whichever node serves it, and waits for its first writes.
     pub(crate) fn writer(&self, volume: &str) -> Writer {
         let connector = |side| -> Connector {
-            let (socket, export) = (self.socket(side, volume), volume.to_owned());
+            let socket = self.socket(side, volume);
+            let export = volume.to_owned();
             Box::new(move || Nbd::open(&socket, &export))
         };
         let writer = Writer::start((0..self.nodes.len()).map(connector).collect(), 1);
@@ -64,7 +65,8 @@ fn copy_is_left_behind_and_returns(nodes: &str, causes: &[CopyFault], inject: im
     let lab = VolumeLab::new();
     let pools = [0, 1].map(|side| FaultyPool::on(&lab, side));
     lab.ok(0, &format!("volume create data --size 16M --nodes {nodes}"));
-    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    let writer = lab.writer("data");
+    let primary = lab.primary("data");
     let faulty = usize::from(primary == 0);
     inject(&lab, &pools[faulty], faulty);
     let name = ALL_NAMES[faulty];
@@ -105,7 +107,8 @@ fn pair_continues_without_a_link_that_drops_large_packets() {
 fn primary_that_is_cut_off_from_its_copies_hands_over() {
     let lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 16M --copies 3");
-    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    let writer = lab.writer("data");
+    let primary = lab.primary("data");
     lab.cut_replication(primary);
     lab.wait_for_output(primary, "role data", "Secondary");
     writer.wait_for(500, WAIT_TIMEOUT);
@@ -118,7 +121,8 @@ fn primary_that_replies_but_cannot_connect_to_the_leader_fails_over() {
     let lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 16M --nodes alpha,bravo");
     lab.elect(2);
-    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    let writer = lab.writer("data");
+    let primary = lab.primary("data");
     for side in [1 - primary, 2] {
         lab.network.drop_at(side, &["-s", &address(primary), "-p", "tcp", "--dport", "7780"]);
     }
@@ -147,7 +151,8 @@ fn primary_that_accepts_no_connection_but_reaches_the_leader_fails_over() {
     let lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 16M --nodes alpha,bravo");
     lab.elect(2);
-    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    let writer = lab.writer("data");
+    let primary = lab.primary("data");
     lab.network.drop_at(primary, &["-p", "tcp", "--dport", "7780"]);
     // Without its replication link, the Primary also proposes to continue alone.
     lab.network.drop_at(primary, &["-s", &address(1 - primary)]);

@@ -19,7 +19,8 @@ pub(crate) struct FaultyPool {
 impl FaultyPool {
     /// Mounts an empty file system as the pool `default` of a node that has no volume yet.
     pub(crate) fn on(lab: &VolumeLab, side: usize) -> Self {
-        let (image, directory) = (lab.scratch().join(format!("pool-{side}.img")), lab.pool_directory(side));
+        let image = lab.scratch().join(format!("pool-{side}.img"));
+        let directory = lab.pool_directory(side);
         make_sparse(&image, POOL_BYTES);
         run(tool("mkfs.ext4").args(["-q", "-m0", "-b4096", "-Elazy_itable_init=0,lazy_journal_init=0"]).arg(&image));
         let disk = Disk::over(&image, 1);

@@ -30,7 +30,8 @@ fn primary_leaves_its_disk_and_takes_it_back(copies: usize, inject: impl Fn(&Fau
     let lab = VolumeLab::new();
     let pools = FaultyPool::on_all_nodes(&lab);
     lab.ok(0, &format!("volume create data --size 16M --copies {copies}"));
-    let (writer, faulty) = (start_writer(&lab), lab.primary("data"));
+    let writer = start_writer(&lab);
+    let faulty = lab.primary("data");
     inject(&pools[faulty]);
     lab.wait_for_output(faulty, "why data", "is attached again automatically");
     writer.wait_for(2000, WAIT_TIMEOUT);
@@ -60,7 +61,8 @@ fn node_with_a_hung_disk_stops_starts_and_deletes_the_volume() {
     let lab = VolumeLab::new();
     let pools = FaultyPool::on_all_nodes(&lab);
     lab.ok(0, "volume create data --size 16M --copies 3");
-    let (writer, hung) = (start_writer(&lab), lab.primary("data"));
+    let writer = start_writer(&lab);
+    let hung = lab.primary("data");
     let name = ALL_NAMES[hung];
     pools[hung].hang();
     lab.ok(0, &format!("node standby {name}"));
@@ -83,7 +85,8 @@ fn rebuild_after_replaces_a_hung_disk_on_a_live_node() {
     let lab = VolumeLab::new();
     let pools = [0, 1].map(|side| FaultyPool::on(&lab, side));
     lab.ok(0, "volume create data --size 16M --nodes alpha,bravo rebuild-after=2s");
-    let (writer, hung) = (start_writer(&lab), lab.primary("data"));
+    let writer = start_writer(&lab);
+    let hung = lab.primary("data");
     pools[hung].hang();
     lab.wait_for_output(2, "dstate data", "UpToDate/UpToDate");
     writer.wait_for(200, WAIT_TIMEOUT);

@@ -27,7 +27,8 @@ fn measure_bare_heartbeats(length: Duration) -> Duration {
         ours
     });
     let own_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("threads have clocks"));
-    let (started, before) = (Instant::now(), own_time());
+    let started = Instant::now();
+    let before = own_time();
     while started.elapsed() < length {
         pause(shimai::manager::consensus::RaftTiming::default().heartbeat);
         peers.iter_mut().for_each(|peer| peer.write_all(&[0]).expect("it reads"));
@@ -47,7 +48,8 @@ fn an_idle_cluster_is_small() {
     let limit = measure_bare_heartbeats(Duration::from_secs(seconds)).as_secs_f64() * 100.0 / seconds as f64;
     println!("bare heartbeats take {limit:.2} % of a processor");
     for ((node, before), after) in lab.nodes.iter().zip(before).zip(times(&lab)) {
-        let (percent, bytes) = ((after - before).as_secs_f64() * 100.0 / seconds as f64, node.resident_bytes());
+        let percent = (after - before).as_secs_f64() * 100.0 / seconds as f64;
+        let bytes = node.resident_bytes();
         println!(
             "{:8} {percent:5.2} % of a processor, {:.1} times that, {:3} MiB",
             node.name,

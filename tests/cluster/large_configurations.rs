@@ -38,7 +38,8 @@ fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_re
 #[test]
 fn chain_of_990_resources_loses_no_node_and_the_volume_fails_over() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(395), lab.observers());
+    let writer = lab.writer(395);
+    let observers = lab.observers();
     let mut text = "property set enable-startup-probes=false\n".to_owned();
     text.extend(
         (0..990).map(|it| format!("resource create x{it} exec monitor=false start=true stop=true --disabled\n")),

@@ -45,7 +45,8 @@ pub(crate) struct StateDisk(PathBuf);
 impl StateDisk {
     /// Restarts a node on an empty disk, so that it rejoins. Call this before the node has volumes.
     pub(crate) fn new(lab: &mut VolumeLab, side: usize) -> Self {
-        let (store, image) = (lab.nodes[side].dir.join("state/cluster"), lab.nodes[side].dir.join("state.img"));
+        let store = lab.nodes[side].dir.join("state/cluster");
+        let image = lab.nodes[side].dir.join("state.img");
         lab.kill(side);
         fs::remove_file(store.join("log")).expect("the node is a member");
         run(tool("mkfs.ext4").args(["-q", "-d"]).arg(&store).arg(&image).arg("64M"));

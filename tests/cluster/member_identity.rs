@@ -18,11 +18,13 @@ fn assert_has(text: &str, expected: &str) {
 
 /// Runs a stopped node's daemon in a mount namespace of its own, and changes the machine ID there until the log has it.
 fn run_with_new_machine_id(lab: &VolumeLab, side: usize) {
-    let (command, mut unshare) = (lab.node(side).daemon_command(), tool("unshare"));
+    let command = lab.node(side).daemon_command();
+    let mut unshare = tool("unshare");
     unshare.arg("--mount").arg(command.get_program()).args(command.get_args()).stderr(Stdio::null());
     let daemon = BackgroundProcess(unshare.spawn().unwrap());
     lab.wait_for_output(side, "quorum status", " of 3 ");
-    let (file, namespace) = (lab.scratch().join("machine-id"), format!("/proc/{}/ns/mnt", daemon.0.id()));
+    let file = lab.scratch().join("machine-id");
+    let namespace = format!("/proc/{}/ns/mnt", daemon.0.id());
     assert_ne!(fs::read_link(&namespace).unwrap(), fs::read_link("/proc/self/ns/mnt").unwrap());
     fs::write(&file, MACHINE_ID).unwrap();
     run(tool("nsenter").arg(format!("--mount={namespace}")).args(["mount", "--bind"]).arg(file).arg("/etc/machine-id"));
@@ -65,7 +67,8 @@ fn renamed_members_with_moved_stores_return_after_one_command() {
     assert_eq!(lab.size_and_fill("data").1, 7);
 
     // Without `--node`, the admin tool finds its own section of a file only by the member's name.
-    let (run_dir, definition) = (lab.node(0).run_dir(), lab.node(0).dir.join("state/volumes/data.res"));
+    let run_dir = lab.node(0).run_dir();
+    let definition = lab.node(0).dir.join("state/volumes/data.res");
     run(inside(&lab.node(0).namespace, SHIMAI)
         .arg("--run-dir")
         .arg(run_dir)

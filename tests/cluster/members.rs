@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 #[test]
 fn store_restored_from_backup_is_detected_and_the_member_rejoins() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(100), lab.observers());
+    let writer = lab.writer(100);
+    let observers = lab.observers();
     // If the backup overwrites the same file, only the other members can detect it. The member detects a replaced file
     // itself.
     for (side, is_same_file, number) in [(ARBITER, true, 4), (1, false, 5)] {
@@ -48,7 +49,8 @@ fn cluster_init_refuses_a_state_directory_on_a_replicated_volume() {
     let mut lab = Lab::unstarted();
     lab.start(0);
     // Mount as the `mount` agent does: a loop device over a file in the daemon's run directory.
-    let (disk, state) = (lab.nodes[0].run_dir().join("data.0"), lab.scratch().join("alpha/state"));
+    let disk = lab.nodes[0].run_dir().join("data.0");
+    let state = lab.scratch().join("alpha/state");
     run(tool("mkfs.ext4").arg("-q").arg(&disk).arg("8M"));
     run(tool("mount").args(["-o", "loop"]).arg(disk).arg(&state));
     let _mounted = Mounted(state);
@@ -68,7 +70,8 @@ fn failover_works_with_wall_clocks_an_hour_off() {
         fs::read_to_string(lab.nodes[side].log()).expect("the daemon has created its log")[..13].to_owned()
     };
     assert!(hour(1) < hour(ARBITER), "{:?} and {:?}", hour(1), hour(ARBITER));
-    let (writer, observers) = (lab.writer(101), lab.observers());
+    let writer = lab.writer(101);
+    let observers = lab.observers();
     for side in 0..2 {
         lab.network.unplug(side);
         lab.wait_served_by(1 - side);
@@ -142,7 +145,8 @@ fn member_that_was_removed_while_it_was_off_says_so_when_it_returns() {
 #[test]
 fn no_node_is_lost_while_resync_saturates_the_link_and_cpus_are_busy() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(102), lab.observers());
+    let writer = lab.writer(102);
+    let observers = lab.observers();
     // All traffic shares one queue, which the 32 MiB resync keeps full for several leases.
     let narrow = "qdisc add dev wire0 root tbf rate 40mbit burst 64kb latency 100ms";
     run(inside(&lab.network.namespaces[0], "tc").args(narrow.split(' ')));

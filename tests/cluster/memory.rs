@@ -16,7 +16,8 @@ fn limit_memory(lab: &VolumeLab, side: usize, mib: u64) {
 
 #[test]
 fn change_beyond_the_memory_or_the_pool_is_refused_and_disturbs_nothing() {
-    let (pool, lab) = (FileSystem::mount("mkfs.ext4", 1 << 30), VolumeLab::new());
+    let pool = FileSystem::mount("mkfs.ext4", 1 << 30);
+    let lab = VolumeLab::new();
     lab.ok(0, &format!("pool create thin --thin --dir {}", pool.path().join("pool").display()));
     lab.ok(0, "volume create data --size 8M --pool thin --nodes alpha,bravo");
     lab.ok(0, "snapshot create data first");

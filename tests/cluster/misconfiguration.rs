@@ -150,7 +150,8 @@ fn generated_commands_get_no_node_fenced() {
         cluster.lab.run(ARBITER, &create);
         cluster.assert_idle_and_not_fenced(&create);
         for _ in 0..2 {
-            let (id, node) = (format!("r{}", below(count + 1)), ["alpha", "bravo"][below(2)]);
+            let id = format!("r{}", below(count + 1));
+            let node = ["alpha", "bravo"][below(2)];
             let line = match below(7) {
                 0 => format!("resource update {id} exit={} --force", below(7)),
                 1 => format!("resource update r0 exit={}", below(7)),

@@ -40,7 +40,8 @@ fn start_sleeper(cluster: &Machines, side: usize, name: &str, prefix: &str) {
 fn move_at_the_limit_of_open_files_waits_and_keeps_cached_files() {
     find("prlimit");
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
-    let (other, prlimit) = (1 - primary, "prlimit --pid $(pgrep -o -x shimaid)");
+    let other = 1 - primary;
+    let prlimit = "prlimit --pid $(pgrep -o -x shimaid)";
     let limit = cluster.sh(primary, &format!("{prlimit} --nofile --noheadings --output SOFT"));
     cluster.sh(primary, &format!("echo kept >/srv/data/cached; {prlimit} --nofile=3:"));
     // The command may wait for the move.

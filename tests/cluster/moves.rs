@@ -61,7 +61,8 @@ fn lab() -> Lab {
 
 /// Moves the volume to the other node. Every fifth move uses `node standby`.
 fn move_volume(lab: &Lab, number: usize) {
-    let (from, to) = (number % 2, (number + 1) % 2);
+    let from = number % 2;
+    let to = (number + 1) % 2;
     if number % 5 == 4 {
         lab.nodes[to].ok(&["node", "standby", NODES[from]]);
         lab.wait_served_by(to);
@@ -131,7 +132,8 @@ fn planned_moves_are_no_error_for_a_client_that_verifies_what_it_writes() {
     let moves = std::env::var("SHIMAI_CLUSTER_MOVES").map_or(5, |text| text.parse().expect("a number of moves"));
     let mut lab = lab();
     let qemu_client = QemuClient::start(&lab);
-    let (is_over, passes) = (AtomicBool::new(false), AtomicU32::new(0));
+    let is_over = AtomicBool::new(false);
+    let passes = AtomicU32::new(0);
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {

@@ -35,7 +35,8 @@ impl Network {
     pub(crate) fn with_networks(nodes: usize, count: usize) -> Self {
         static SWEPT: Once = Once::new();
         SWEPT.call_once(|| sweep(PREFIX));
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let process = std::process::id();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = |part: &str| format!("{PREFIX}{process}-{number}-{part}");
         let network =
             Self { namespaces: (0..nodes).map(|side| name(&side.to_string())).collect(), hub: name("hub"), count };
@@ -51,7 +52,9 @@ impl Network {
     }
 
     fn add_switch(&self, net: usize) {
-        let (hub, switch, interface) = (&self.hub, switch(net), interface(net));
+        let hub = &self.hub;
+        let switch = switch(net);
+        let interface = interface(net);
         ip(&["-n", hub, "link", "add", &switch, "type", "bridge"]);
         ip(&["-n", hub, "addr", "add", &format!("{}/24", address_in(net, 253)), "dev", &switch]);
         ip(&["-n", hub, "link", "set", &switch, "up"]);

@@ -49,7 +49,8 @@ impl Observers {
     pub(crate) fn start(sockets: [PathBuf; 2]) -> Self {
         let shared = Arc::<Shared>::default();
         let begin = |(node, socket): (usize, PathBuf)| {
-            let (shared, mut rng) = (Arc::clone(&shared), Rng::new(1 + node as u64));
+            let shared = Arc::clone(&shared);
+            let mut rng = Rng::new(1 + node as u64);
             std::thread::spawn(move || {
                 while !shared.should_stop.load(Ordering::Relaxed) {
                     // An error means that this node is not serving.
@@ -96,9 +97,12 @@ impl Shared {
         let mut first_reply = None;
         while !self.should_stop.load(Ordering::Relaxed) {
             // Start each session with a read, to see which data the new tenure has.
-            let (block, is_read) = (rng.below(BLOCKS as u64), first_reply.is_none() || rng.below(3) > 0);
+            let block = rng.below(BLOCKS as u64);
+            let is_read = first_reply.is_none() || rng.below(3) > 0;
             let mut observations = self.observations();
-            let (id, sent, elsewhere) = (observations.order, Instant::now(), observations.last_served[1 - node]);
+            let id = observations.order;
+            let sent = Instant::now();
+            let elsewhere = observations.last_served[1 - node];
             observations.history.begin(id, if is_read { Kind::Read } else { Kind::Write(id) }, block as usize, id);
             drop(observations);
             let offset = (FIRST_BLOCK + block) * BLOCK;

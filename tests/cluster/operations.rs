@@ -228,7 +228,8 @@ fn service_obeys_relocate_freeze_maintenance_and_migration_threshold() {
 #[test]
 fn node_settles_after_losing_quorum_while_a_deleted_service_stops() {
     let mut shop = ShopCluster::start();
-    let (agent, gate) = (shop.lab.scratch().join("resource.d/lab/shop"), shop.lab.scratch().join("gate"));
+    let agent = shop.lab.scratch().join("resource.d/lab/shop");
+    let gate = shop.lab.scratch().join("gate");
     install(&agent.with_extension("new"), &AGENT.replace("stop) ", "stop) until [ -e gate ]; do sleep 0.1; done; "));
     fs::rename(agent.with_extension("new"), agent).expect("the directory is writable");
     shop.lab.run(0, "resource delete shop");

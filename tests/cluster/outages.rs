@@ -55,7 +55,8 @@ fn program_on_three_mounted_copies_only_pauses_without_quorum() {
 fn isolated_primary_disconnects_tcp_clients_while_local_ones_wait() {
     let lab = Lab::new();
     lab.run(0, "property set no-quorum-policy=freeze");
-    let (writer, observers) = (lab.writer(110), lab.observers());
+    let writer = lab.writer(110);
+    let observers = lab.observers();
     let mut remote = tcp_connector(&lab.network.namespaces[0], "127.0.0.1")().expect("alpha listens");
     let connections =
         || run(inside(&lab.network.namespaces[0], "ss").args(["-Htn", "state", "established", "dport", "10809"]));
@@ -93,7 +94,8 @@ fn replaced_primary_stops_its_waiting_service_before_the_leader_probes_it() {
 fn volume_fails_over_while_the_start_of_another_service_hangs() {
     let mut lab = Lab::new();
     let file = |name: &str| lab.scratch().join(name).display().to_string();
-    let (gate, starts) = (file("gate"), file("starts"));
+    let gate = file("gate");
+    let starts = file("starts");
     fs::write(&gate, "").expect("the directory is writable");
     let start = format!("start=echo >>{starts}; while [ -e {gate} ]; do sleep 0.2; done");
     let monitor = format!("monitor=test ! -e {gate} || exit 7");

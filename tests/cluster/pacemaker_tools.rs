@@ -27,7 +27,8 @@ fn expect(cluster: &DocCluster, line: &str, wanted: &str) {
 
 #[test]
 fn agents_read_and_change_the_cluster_through_the_tools() {
-    let (crm_mon, _) = (find("crm_mon"), find("xmllint"));
+    let crm_mon = find("crm_mon");
+    let _ = find("xmllint");
     let cluster = DocCluster::build(PAGE, "Tools", &["alpha"]);
 
     // The patterns and expressions are those of the galera, pgsql and rabbitmq-cluster agents.

@@ -15,7 +15,8 @@ fn assert_stops_serving(observers: &Observers, node: usize, cut: Instant) {
 #[test]
 fn primary_continues_alone_when_only_replication_is_cut() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(20), lab.observers());
+    let writer = lab.writer(20);
+    let observers = lab.observers();
     lab.network.drop_replication();
     writer.wait_for(1000, WAIT_TIMEOUT);
     assert!(lab.is_primary(0), "nothing has moved");
@@ -25,7 +26,8 @@ fn primary_continues_alone_when_only_replication_is_cut() {
 #[test]
 fn isolated_primary_fails_over() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(21), lab.observers());
+    let writer = lab.writer(21);
+    let observers = lab.observers();
     lab.network.unplug(0);
     let cut = Instant::now();
     lab.wait_served_by(1);
@@ -42,7 +44,8 @@ fn isolated_primary_fails_over() {
 #[test]
 fn isolated_secondary_does_not_stop_the_primary() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(22), lab.observers());
+    let writer = lab.writer(22);
+    let observers = lab.observers();
     lab.network.unplug(1);
     writer.wait_for(1000, WAIT_TIMEOUT);
     assert!(lab.is_primary(0) && !lab.is_primary(1), "nothing has moved");
@@ -52,7 +55,8 @@ fn isolated_secondary_does_not_stop_the_primary() {
 #[test]
 fn lost_arbiter_does_not_stop_the_primary() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(23), lab.observers());
+    let writer = lab.writer(23);
+    let observers = lab.observers();
     lab.kill(ARBITER);
     let cut = Instant::now();
     writer.wait_for(1000, WAIT_TIMEOUT);
@@ -65,7 +69,8 @@ fn lost_arbiter_does_not_stop_the_primary() {
 #[test]
 fn a_primary_without_arbiter_and_secondary_stops_until_one_is_back() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(24), lab.observers());
+    let writer = lab.writer(24);
+    let observers = lab.observers();
     lab.kill(ARBITER);
     writer.wait_for(50, WAIT_TIMEOUT);
     lab.kill(1);
@@ -80,7 +85,8 @@ fn a_primary_without_arbiter_and_secondary_stops_until_one_is_back() {
 #[test]
 fn primary_that_cannot_receive_fails_over() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(25), lab.observers());
+    let writer = lab.writer(25);
+    let observers = lab.observers();
     lab.network.drop_packets(1, 0);
     lab.network.drop_packets(ARBITER, 0);
     let cut = Instant::now();
@@ -92,7 +98,8 @@ fn primary_that_cannot_receive_fails_over() {
 #[test]
 fn primary_that_cannot_send_fails_over() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(26), lab.observers());
+    let writer = lab.writer(26);
+    let observers = lab.observers();
     lab.network.drop_packets(0, 1);
     lab.network.drop_packets(0, ARBITER);
     let cut = Instant::now();
@@ -105,7 +112,8 @@ fn primary_that_cannot_send_fails_over() {
 fn one_way_loss_between_nodes_leaves_one_serving() {
     for (from, to) in [(0, 1), (1, 0)] {
         let lab = Lab::new();
-        let (writer, observers) = (lab.writer(27), lab.observers());
+        let writer = lab.writer(27);
+        let observers = lab.observers();
         lab.network.drop_packets(from, to);
         crate::pause(3 * LEASE);
         writer.wait_for(200, WAIT_TIMEOUT);

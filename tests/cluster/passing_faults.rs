@@ -107,7 +107,8 @@ fn bad_http_files_admit_no_client_and_prevent_only_a_replacement() {
     let mut lab = VolumeLab::unjoined(1, None);
     assert!(lab.ok(0, "status").contains("next: shimai cluster init"));
     lab.ok(0, "cluster init lab");
-    let (dir, users) = (lab.scratch().display().to_string(), lab.scratch().join("users"));
+    let dir = lab.scratch().display().to_string();
+    let users = lab.scratch().join("users");
     fs::write(&users, "operator otto:may-also-do-things\nviewer vera\n").unwrap();
     fs::set_permissions(&users, fs::Permissions::from_mode(0o600)).unwrap();
     let options = format!("--http-listen=127.0.0.1:9942 --http-users={dir}/users --http-tls-certificates={dir}");
@@ -119,8 +120,8 @@ fn bad_http_files_admit_no_client_and_prevent_only_a_replacement() {
     let wait_for = |line: &str, expected: &str| {
         until(line, WAIT_TIMEOUT, || Some(http_status(&lab, line)).filter(|it| it != expected).map_or(Ok(()), Err));
     };
-    let (anonymous, operator) =
-        ("https://localhost:9942/report", "-u otto:may-also-do-things https://localhost:9942/report");
+    let anonymous = "https://localhost:9942/report";
+    let operator = "-u otto:may-also-do-things https://localhost:9942/report";
 
     lab.wait_for_output(0, "status", "--http-tls-certificates does not work");
     assert_eq!([anonymous, "http://localhost:9942/report"].map(|it| http_status(&lab, it)), ["000"; 2]);

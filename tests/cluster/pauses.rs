@@ -6,7 +6,8 @@ use std::time::Instant;
 #[test]
 fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(10), lab.observers());
+    let writer = lab.writer(10);
+    let observers = lab.observers();
     lab.set_frozen(0, true);
     let stopped = Instant::now();
     // The writer is stuck on the frozen node, so use the observer to see that bravo serves.
@@ -27,7 +28,8 @@ fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
 #[test]
 fn primary_frozen_for_less_than_its_lease_keeps_serving() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(11), lab.observers());
+    let writer = lab.writer(11);
+    let observers = lab.observers();
     for _ in 0..5 {
         lab.set_frozen(0, true);
         crate::pause(crate::lab::LEASE / 5);

@@ -81,7 +81,8 @@ fn pool_on_a_shut_down_ext4_is_unreachable() {
 #[test]
 fn ext4_pool_refuses_what_does_not_fit_and_deletes_only_its_own_files() {
     let file_system = FileSystem::mount("mkfs.ext4", 96 * MIB);
-    let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
+    let lab = VolumeLab::new();
+    let directory = file_system.path().join("pool");
     let create = format!("pool create files --dir {}", directory.display());
     assert_refused(&lab, &format!("{create}/below"), "is not an existing directory");
     assert_refused(&lab, &format!("{create} --nodes alpha,delta"), "there is no node \"delta\"");
@@ -216,7 +217,8 @@ fn btrfs_pool_has_room_to_overwrite_and_trim_a_volume_with_a_snapshot() {
     };
     // Each pass leaves the end of the extents that the previous one has written.
     let overwrite = || {
-        let (before, mut client) = (settled_free_mib(), lab.open(lab.primary("data"), "data"));
+        let before = settled_free_mib();
+        let mut client = lab.open(lab.primary("data"), "data");
         for kib in [1024, 1020, 1016] {
             for mib in 0..8 {
                 client.trim(mib * MIB, 512 << 10).unwrap();

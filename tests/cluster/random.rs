@@ -19,7 +19,8 @@ const ADDRESS: &str = "10.77.0.100/24";
 
 /// Injects one random fault. A frozen node is added to `frozen`, to be resumed at the end of the round.
 fn inject_fault(lab: &mut Lab, rng: &mut Rng, frozen: &mut Vec<usize>) {
-    let (side, other) = (rng.below(3) as usize, 1 + rng.below(2) as usize);
+    let side = rng.below(3) as usize;
+    let other = 1 + rng.below(2) as usize;
     let other = (side + other) % 3;
     match rng.below(8) {
         0 | 1 if lab.is_running(side) => lab.kill(side),
@@ -104,10 +105,12 @@ fn run_with_faults(begin: fn(Lab) -> Lab, scenario_number: u64, fault_count: u64
     let service = LoggedService::create(&lab);
     lab.run(0, &format!("resource create address vip address={ADDRESS} --with data"));
     wait_for_services(&mut lab, &service);
-    let (writer, observers) = (lab.writer(seed), lab.observers());
+    let writer = lab.writer(seed);
+    let observers = lab.observers();
     for round in 0..env_number("SHIMAI_CLUSTER_ROUNDS", 3) {
         println!("round {round}");
-        let (mut frozen, admin_command) = (Vec::new(), maybe_start_command(&lab, &mut rng));
+        let mut frozen = Vec::new();
+        let admin_command = maybe_start_command(&lab, &mut rng);
         let is_of_store = (round + scenario_number) % 3 == 2;
         if is_of_store {
             inject_store_fault(&mut lab, &directories, members, &mut rng);

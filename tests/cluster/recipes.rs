@@ -18,7 +18,8 @@ fn query(cluster: &DocCluster, query: &str) -> Result<String, String> {
 /// Inserts rows before and after the server is lost, and asserts that every committed row survives.
 fn assert_no_row_lost(mut cluster: DocCluster, fail_server: impl FnOnce(&mut DocCluster)) {
     until("the database answers", LONG, || query(&cluster, "CREATE TABLE IF NOT EXISTS book (number int PRIMARY KEY)"));
-    let (mut next, mut committed) = (0, BTreeSet::new());
+    let mut next = 0;
+    let mut committed = BTreeSet::new();
     let mut write = |cluster: &DocCluster, more: usize| {
         let goal = committed.len() + more;
         until(&format!("{more} more rows are committed"), LONG, || {

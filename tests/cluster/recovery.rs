@@ -59,7 +59,8 @@ fn findings_outlast_a_restart_of_every_copy(rules: Rules) {
 
 fn backup_after_a_move_is_incremental(rules: Rules) {
     let lab = VolumeLab::under(rules);
-    let (primary, directory) = (create(&lab, "--nodes alpha,bravo"), lab.scratch().display());
+    let primary = create(&lab, "--nodes alpha,bravo");
+    let directory = lab.scratch().display();
     let backup = format!("backup data {directory}");
     assert!(lab.ok(primary, &backup).contains("000001: full"));
     lab.open(primary, "data").write(0, &[8; 4096]).unwrap();
@@ -82,7 +83,8 @@ under_both_rules!(
 fn findings_outlast_the_primary_and_one_copy_can_overrule_the_majority() {
     let lab = VolumeLab::new();
     let first = create(&lab, "--copies 3 checksums=off");
-    let (second, good) = ((first + 1) % 3, (first + 2) % 3);
+    let second = (first + 1) % 3;
+    let good = (first + 2) % 3;
     [first, second].into_iter().for_each(|side| write_at(&disk(&lab, side), 0, &[0xab; 512]));
     let outvoted = format!("the copy on {} is outvoted", NAMES[good]);
     assert!(lab.refused(first, "verify --wait data").contains(&outvoted));

@@ -54,7 +54,8 @@ fn assert_alternating(events: &[String], class: &str, opening: &str) {
 #[test]
 fn storage_events_reach_every_timeline_and_alert_once() {
     let lab = Lab::new();
-    let (program, alerts) = (lab.scratch().join("alert"), lab.scratch().join("alerts"));
+    let program = lab.scratch().join("alert");
+    let alerts = lab.scratch().join("alerts");
     // The parent process tells the members apart.
     install(&program, &format!("#!/bin/sh\necho \"$PPID $CRM_alert_task $CRM_alert_rc\" >>{}\n", alerts.display()));
     lab.run(0, &format!("alert create path={}", program.display()));
@@ -84,8 +85,8 @@ fn storage_events_reach_every_timeline_and_alert_once() {
     wait_for_health(&lab, "Health: OK");
 
     until("all timelines agree, and every member has raised each alert once", WAIT_TIMEOUT, || {
-        let (timelines, raised) =
-            ([0, 1, ARBITER].map(|side| storage_events(&lab, side)), fs::read_to_string(&alerts).unwrap());
+        let timelines = [0, 1, ARBITER].map(|side| storage_events(&lab, side));
+        let raised = fs::read_to_string(&alerts).unwrap();
         let is_once = |alert: &str| {
             let count = |process: u32| raised.lines().filter(|line| *line == format!("{process} {alert}")).count();
             lab.nodes.iter().all(|node| count(node.process()) == 1)

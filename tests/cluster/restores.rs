@@ -86,7 +86,8 @@ fn half_restored_volume_is_neither_served_nor_backed_up_until_a_restore_or_a_rol
 #[test]
 fn older_backup_than_the_cluster_knows_must_be_named() {
     let lab = VolumeLab::new();
-    let (location, primary) = (prepare(&lab, "--copies 2"), lab.primary("data"));
+    let location = prepare(&lab, "--copies 2");
+    let primary = lab.primary("data");
     lab.ok(primary, &format!("backup data {}", lab.backup_location("backups-newer")));
     for command in ["restore --yes data", "volume create trial --from-backup"] {
         let error = lab.refused(primary, &format!("{command} {location}/data"));
@@ -101,7 +102,8 @@ fn older_backup_than_the_cluster_knows_must_be_named() {
 #[test]
 fn keep_spares_the_backup_of_a_restore_that_waits_at_its_prompt() {
     let lab = VolumeLab::new();
-    let (location, primary) = (prepare(&lab, "--copies 1"), lab.primary("data"));
+    let location = prepare(&lab, "--copies 1");
+    let primary = lab.primary("data");
     let mut command = tool("script");
     command.args(["-qfec", &format!("{SHIMAI} restore data {location}"), "/dev/null"]);
     command.env("SHIMAI_RUN_DIR", lab.node(primary).run_dir());
@@ -132,7 +134,8 @@ fn damaged_backup_is_refused_before_its_volume_is_created() {
 #[test]
 fn backup_of_an_old_snapshot_does_not_take_the_place_of_newer_ones() {
     let lab = VolumeLab::new();
-    let (location, primary) = (prepare(&lab, "--copies 2"), lab.primary("data"));
+    let location = prepare(&lab, "--copies 2");
+    let primary = lab.primary("data");
     lab.ok(primary, "snapshot create data twos");
     let now = || shimai::io::clock::time_of_day().as_secs();
     let taken = now();
@@ -158,7 +161,8 @@ fn another_cluster_creates_the_volume_as_described_after_an_interrupted_attempt(
     assert_eq!(serde_json::from_str::<Value>(&listed).unwrap()[0]["description"]["copies"], 3);
     assert!(!listed.contains("sesame"), "{listed}");
 
-    let (lab, create) = (VolumeLab::new(), format!("volume create data --from-backup {location} --size 40M"));
+    let lab = VolumeLab::new();
+    let create = format!("volume create data --from-backup {location} --size 40M");
     interrupt(lab.node(2), &create);
     lab.wait_for_output(1, "why data", "volume create data --from-backup");
     lab.ok(1, &create);
@@ -247,7 +251,8 @@ fn half_restored_res_resource_is_served_by_neither_node_until_its_restore_is_rep
 fn restore_passes_over_a_replaced_damaged_block_and_zeroes_what_a_grow_has_added() {
     let lab = VolumeLab::new();
     let (primary, _) = crate::checksums::create(&lab, "--size 4M");
-    let (location, full) = (lab.scratch().display(), lab.scratch().join("data/000001/volume-0.qcow2"));
+    let location = lab.scratch().display();
+    let full = lab.scratch().join("data/000001/volume-0.qcow2");
     lab.ok(primary, &format!("backup data {location}"));
     io(&lab, "data", "write -P 8 0 64k");
     lab.ok(primary, &format!("backup data {location}"));

@@ -18,7 +18,8 @@ fn port(offset: u16) -> String {
 #[test]
 fn nodes_are_adjusted_together_or_not_at_all() {
     let lab = Lab::new();
-    let (writer, observers) = (lab.writer(90), lab.observers());
+    let writer = lab.writer(90);
+    let observers = lab.observers();
     let [alpha, bravo, _] = &lab.nodes;
     alpha.edit_config("protocol C", "protocol B");
     assert_refused(&lab, "adjust --all-nodes data", "disagree about protocol; nothing was changed");
@@ -45,7 +46,8 @@ fn nodes_are_adjusted_together_or_not_at_all() {
 #[test]
 fn trial_adjust_rolls_back_when_the_initiating_node_is_lost() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(91), lab.observers());
+    let writer = lab.writer(91);
+    let observers = lab.observers();
     lab.nodes[0].edit_config(&port(0), &port(1));
     let mut requester = spawn_with_input(&lab.nodes[1], &["adjust", "--all-nodes", "--trial", "4", "data"], "");
     until("the change has broken the link", WAIT_TIMEOUT, || {

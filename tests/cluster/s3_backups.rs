@@ -88,8 +88,11 @@ fn chain_is_written_and_restored_through_cut_connections_and_error_replies() {
 #[test]
 fn second_writer_overwrites_nothing_and_aborted_uploads_are_removed() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
-    let (node, mut s3, backup) = (&cluster.a, S3Server::start(&cluster.a), format!("backup {RESOURCE} s3://vault"));
-    let (log, check) = (s3.dir.join("backup.log"), format!("restore --dry-run {RESOURCE}"));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
+    let backup = format!("backup {RESOURCE} s3://vault");
+    let log = s3.dir.join("backup.log");
+    let check = format!("restore --dry-run {RESOURCE}");
     qemu_io(&node.nbd_uri(0), &["write -P 1 0 9M"]);
     s3.inject(&["403 partNumber"]);
     assert_fails(s3.shimai(node, &backup), "denied the request");
@@ -135,7 +138,9 @@ fn second_writer_overwrites_nothing_and_aborted_uploads_are_removed() {
 #[test]
 fn versioned_bucket_with_a_lifecycle_rule_takes_backups_while_the_key_changes() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
-    let (node, mut s3, backup) = (&cluster.a, S3Server::start(&cluster.a), format!("backup {RESOURCE} s3://vault"));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
+    let backup = format!("backup {RESOURCE} s3://vault");
     s3.ask("expire 30");
     // Each command gets a wrong key first. moto checks no signature, so it needs the fault.
     let [key, secret] = SECRETS;
@@ -222,7 +227,8 @@ fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
     assert!(fs::read(s3.dir.join("data.raw")).unwrap() == expected);
 
     // The decrypted files serve a restore without a key, and hide neither a wrong key nor damage.
-    let (dry_run, check) = (format!("restore -d {RESOURCE} data"), "backups --check data");
+    let dry_run = format!("restore -d {RESOURCE} data");
+    let check = "backups --check data";
     assert_prints(s3.shimai(node, &dry_run), "is intact");
     assert_fails(s3.shimai(node, &format!("{dry_run} --identity other.key")), "not encrypted to a key");
     for (damage, error) in [

@@ -24,11 +24,13 @@ pub(crate) struct S3Server {
 
 impl S3Server {
     pub(crate) fn start(node: &Node) -> Self {
-        let (root, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")), node.dir.with_file_name("s3"));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let dir = node.dir.with_file_name("s3");
         let kind = std::env::var("SHIMAI_S3_SERVER").unwrap_or_else(|_| "moto".into());
         run(Command::new(root.join("tests/tools/s3/install")).arg(&kind));
         fs::create_dir(&dir).unwrap();
-        let (pair, [key, secret]) = (rcgen::KeyPair::generate().unwrap(), SECRETS);
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let [key, secret] = SECRETS;
         // Like a certificate from `openssl req -x509`.
         let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -46,14 +46,16 @@ fn saturate(lab: &VolumeLab, duration: Duration) -> Vec<BackgroundProcess> {
 #[test]
 fn saturated_cluster_keeps_its_primaries_and_copies() {
     let seconds = std::env::var("SHIMAI_SATURATION_SECONDS").map_or(30, |it| it.parse().expect("it is a number"));
-    let (lab, duration) = (VolumeLab::new(), Duration::from_secs(seconds));
+    let lab = VolumeLab::new();
+    let duration = Duration::from_secs(seconds);
     for (volume, copies) in VOLUMES {
         lab.ok(0, &format!("volume create {volume} --size 1G --copies {copies}"));
     }
     lab.wait_until_idle();
     let clients = VOLUMES.map(|(volume, _)| (volume, lab.primary(volume), lab.writer(volume)));
     let known_events = lab.ok(0, "timeline -1").lines().count();
-    let (loads, started) = (saturate(&lab, duration), Instant::now());
+    let loads = saturate(&lab, duration);
+    let started = Instant::now();
     while started.elapsed() < duration {
         pause(Duration::from_millis(250));
         assert!(!loads.iter().any(|load| has_exited(load.0.id())), "fio has ended after {:?}", started.elapsed());

@@ -156,7 +156,8 @@ fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(ru
     lab.fill("data", 9);
     let output = lab.ok(0, "schedule create data snapshot --every 1s --json");
     assert!(output.contains("the next snapshot of data will store its changes since mine"), "{output}");
-    let (mut errors, mut bytes) = (BTreeSet::new(), (10..=u8::MAX).cycle());
+    let mut errors = BTreeSet::new();
+    let mut bytes = (10..=u8::MAX).cycle();
     wait_for_volume(&lab, "three runs have made room", |volume| {
         // A snapshot takes only as much room as has changed.
         lab.open(lab.primary("data"), "data").write(0, &vec![bytes.next().unwrap(); 8 << 20]).unwrap();
@@ -186,7 +187,8 @@ fn backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name(
         assert!(output.trim_end().ends_with("may be of another volume: 000001"), "{output}");
         assert_eq!(output.contains("old backups deleted: 1"), side > 0, "{output}");
     }
-    let (primary, restore) = (lab.primary("data"), format!("restore --yes data {directory}/data"));
+    let primary = lab.primary("data");
+    let restore = format!("restore --yes data {directory}/data");
     assert!(lab.refused(primary, &restore).contains("two different volumes"));
     lab.wait_for_output(primary, &format!("{restore}/000001"), "data was restored");
     assert_eq!(lab.size_and_fill("data").1, 7);

@@ -94,7 +94,8 @@ fn a_node_that_is_cut_off_feeds_its_watchdog_only_if_nothing_runs_there() {
 #[test]
 fn services_of_a_hung_node_start_elsewhere_after_its_watchdog_expires() {
     let (mut lab, mut watchdogs, service) = lab_with_watchdogs();
-    let (writer, observers) = (lab.writer(60), lab.observers());
+    let writer = lab.writer(60);
+    let observers = lab.observers();
     let started = Instant::now();
     until("the watchdogs are fed continuously", WAIT_TIMEOUT, || {
         let time_since_fed =
@@ -152,7 +153,8 @@ fn node_self_fences_on_a_poison_pill() {
     let disk = lab.scratch().join("shared").display().to_string();
     lab.nodes[0].ok(&["stonith", "prepare", &disk, "alpha", "bravo"]);
     lab.nodes[0].ok(&["stonith", "create", "pill", "poison-pill", &format!("disk={disk}")]);
-    let (writer, observers) = (lab.writer(61), lab.observers());
+    let writer = lab.writer(61);
+    let observers = lab.observers();
     until("alpha can be fenced", WAIT_TIMEOUT, || {
         let result = lab.nodes[1].shimai(&["stonith", "fence", "alpha"]);
         if result.exit == Some(0) { Ok(()) } else { Err(result.err) }

@@ -85,7 +85,8 @@ impl LoggedService {
     /// # Panics
     /// If it started on one node before it had stopped on the other.
     pub(crate) fn assert_single_instance(&self) {
-        let (entries, mut at) = (self.entries(), None);
+        let entries = self.entries();
+        let mut at = None;
         for (what, side) in &entries {
             match (what.as_str(), at) {
                 ("start", None) => at = Some(*side),
@@ -101,7 +102,8 @@ fn a_service_follows_its_volume_and_an_isolated_node_stops_it_by_itself() {
     let mut lab = Lab::new();
     let service = LoggedService::create(&lab);
     service.wait_at(0);
-    let (writer, observers) = (lab.writer(40), lab.observers());
+    let writer = lab.writer(40);
+    let observers = lab.observers();
     lab.nodes[0].ok(&["resource", "move", CLONE, "bravo", "--promoted"]);
     lab.wait_served_by(1);
     service.wait_at(1);

@@ -72,7 +72,8 @@ fn export_of_an_unreadable_part_serves_the_intact_blocks_of_another() {
     lab.fill("data", 8);
     damage(&part(&lab, 1), 9);
     // A directory can be neither read nor healed, and does not count as missing.
-    let (unreadable, link) = (part(&lab, 0), lab.pool_directory(0).join("link"));
+    let unreadable = part(&lab, 0);
+    let link = lab.pool_directory(0).join("link");
     std::os::unix::fs::symlink(".", &link).unwrap();
     std::fs::rename(link, unreadable).unwrap();
     assert_only_unreadable(&lab, 0, "data@one", 9);
@@ -153,7 +154,8 @@ fn scrub_reports_a_damaged_snapshot_over_a_restart_and_heals_it_when_a_node_retu
 #[test]
 fn copies_heal_each_other_after_a_rollback_by_reflink() {
     let file_system = FileSystem::mount("mkfs.xfs", 320 << 20);
-    let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
+    let lab = VolumeLab::new();
+    let directory = file_system.path().join("pool");
     lab.ok(0, &format!("pool create files --dir {}", directory.display()));
     create(&lab, "--size 4M --pool files");
     lab.ok(2, "snapshot create data one");
@@ -197,7 +199,8 @@ fn clone_and_rollback_report_the_bad_block_of_their_snapshot_before_any_read() {
 #[test]
 fn clone_with_one_copy_by_reflink_is_healed_before_its_origin_is_deleted() {
     let file_system = FileSystem::mount("mkfs.xfs", 320 << 20);
-    let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
+    let lab = VolumeLab::new();
+    let directory = file_system.path().join("pool");
     lab.ok(0, &format!("pool create files --dir {}", directory.display()));
     create(&lab, "--size 4M --pool files");
     lab.ok(2, "snapshot create data one");

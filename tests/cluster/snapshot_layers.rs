@@ -289,7 +289,8 @@ fn shared_block_heals_for_all_snapshots_and_stays_unreadable_through_a_fold() {
     assert!(items(&volume["snapshots"]).map(|it| &it["name"]).eq(["one", "two", "three"]), "{volume}");
     lab.fill("data", 8);
     let files = |name| [0, 1].map(|side| file_of(&lab, &lab.pool_directory(side), name));
-    let (images, layers) = (files("one"), files("two"));
+    let images = files("one");
+    let layers = files("two");
     // A layer has its first changed block after its header.
     [(&images[0], 9), (&layers[0], 1)].into_iter().for_each(|(file, block)| damage(file, block));
     assert!(contents(&lab, 0, "data@three") == snapshots.0["three"]);
@@ -325,7 +326,8 @@ fn layers_that_lose_their_index_or_their_image_are_copied_again() {
     let snapshots = Snapshots::three(&lab);
     let pool = lab.pool_directory(1);
     for (name, lost) in [("two", 2), ("one", 5)] {
-        let (file, last) = (file_of(&lab, &pool, name), file_of(&lab, &pool, "three"));
+        let file = file_of(&lab, &pool, name);
+        let last = file_of(&lab, &pool, "three");
         if name == "one" {
             fs::remove_file(file).unwrap();
         } else {
@@ -347,7 +349,8 @@ fn layers_that_lose_their_index_or_their_image_are_copied_again() {
 #[test]
 fn full_pool_fails_only_the_new_snapshot_and_delays_only_merges_that_need_room() {
     let (lab, file_system) = volume_on_ext4(64, 8);
-    let (pool, mut snapshots) = (file_system.path(), Snapshots::default());
+    let pool = file_system.path();
+    let mut snapshots = Snapshots::default();
     for (name, byte) in [("one", 2), ("two", 3), ("three", 4), ("four", 5)] {
         write(&lab, (0..300).map(|block| block + 200 * u64::from(byte)), byte);
         snapshots.take(&lab, name);

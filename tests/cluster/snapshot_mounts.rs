@@ -140,7 +140,8 @@ fn backup_schedule_is_refused_unless_each_copy_has_the_mount_and_can_write() {
 fn backup_on_either_node_has_the_cached_files_and_refuses_an_unmounted_target() {
     let cluster = Machines::new();
     cluster.sh(2, CREATE);
-    let (primary, backup) = (cluster.mounted(), "shimai backup data /srv/backups");
+    let primary = cluster.mounted();
+    let backup = "shimai backup data /srv/backups";
     let onto_itself = cluster.try_sh(primary, "shimai backup data /srv/data").unwrap_err();
     assert!(onto_itself.contains("is on data itself"), "{onto_itself}");
     for side in [0, 1] {

@@ -34,7 +34,8 @@ fn wait_for_parts(lab: &VolumeLab, nodes: &str) {
 
 /// The finished disks in a directory that are not copies of the volume.
 pub(crate) fn parts_in(lab: &VolumeLab, directory: &Path) -> Vec<PathBuf> {
-    let (copies, files) = (lab.copies("data"), fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()));
+    let copies = lab.copies("data");
+    let files = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|it| it == "img") && !copies.contains(path)).collect()
 }
 
@@ -172,7 +173,8 @@ fn snapshot_without_a_disk_is_listed_as_lost_until_one_returns() {
 fn snapshots_follow_a_disk_into_another_pool_share_blocks_there_and_outlast_its_absence() {
     let xfs = Xfs::new();
     let mut lab = VolumeLab::new();
-    let (pool, away) = (xfs.path().join("pool"), xfs.path().join("away"));
+    let pool = xfs.path().join("pool");
+    let away = xfs.path().join("away");
     lab.ok(0, &format!("pool create new --dir {} --nodes bravo", pool.display()));
     lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
     lab.open(lab.primary("data"), "data").write(4 * MIB, &vec![9; MIB as usize]).unwrap();

@@ -85,7 +85,8 @@ fn assert_same_instant_under_writes(lab: &VolumeLab) {
     }
     writer.wait_for(200, WAIT_TIMEOUT);
     assert_eq!(writer.sessions(), 1, "a write has failed");
-    let (ledger, volume) = (writer.stop(), contents(lab, primary, "data"));
+    let ledger = writer.stop();
+    let volume = contents(lab, primary, "data");
     ledger.check("data", |block| volume[(block * BLOCK) as usize..][..BLOCK as usize].to_vec());
     for (name, image) in images {
         assert!(contents(lab, 1 - primary, name) == image && image != volume, "{name} has changed");
@@ -139,7 +140,8 @@ fn snapshot_of_volumes_on_different_primaries_keeps_the_order_of_dependent_write
     for name in ["one", "two", "three", "four"] {
         lab.ok(CLIENT, &format!("snapshot create data {name} --with log"));
         let read = |side, volume| latest_write(&lab.open(side, &format!("{volume}@{name}")).read(0, 4096).unwrap());
-        let (data, log) = ([0, 1].map(|side| read(side, "data")), [0, 1, 2].map(|side| read(side, "log")));
+        let data = [0, 1].map(|side| read(side, "data"));
+        let log = [0, 1, 2].map(|side| read(side, "log"));
         latest = data[0];
         assert!(data == [latest; 2] && [[latest; 3], [latest + 1; 3]].contains(&log), "{data:?} {log:?}");
     }

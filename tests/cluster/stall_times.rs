@@ -64,7 +64,9 @@ fn stall(writer: &Writer, inject: impl FnOnce() + Send) -> Duration {
     std::thread::scope(|scope| {
         let started = Instant::now();
         scope.spawn(inject);
-        let (mut count, mut last_write, mut resumed) = (writer.acknowledged(), started, started);
+        let mut count = writer.acknowledged();
+        let mut last_write = started;
+        let mut resumed = started;
         while last_write - resumed < STEADY {
             assert!(started.elapsed() < WAIT_TIMEOUT, "the writes still pause after {WAIT_TIMEOUT:?}");
             pause(Duration::from_millis(5));
@@ -161,7 +163,9 @@ fn power_loss_during_growth(copies: usize) -> Duration {
 fn longest_pause<T: Send>(writer: &Writer, work: impl FnOnce() -> T + Send) -> (Duration, T) {
     std::thread::scope(|scope| {
         let work = scope.spawn(|| (work(), pause(STEADY)).0);
-        let (mut count, mut last_write, mut longest) = (writer.acknowledged(), Instant::now(), Duration::ZERO);
+        let mut count = writer.acknowledged();
+        let mut last_write = Instant::now();
+        let mut longest = Duration::ZERO;
         while !work.is_finished() {
             pause(Duration::from_millis(2));
             longest = longest.max(last_write.elapsed());
@@ -188,7 +192,8 @@ fn network_loss(hosts: usize, is_diskless: bool) -> [Duration; 3] {
             (0..hosts)
                 .filter(|side| *side != primary)
                 .try_for_each(|side| lab.check_path("data", [primary, side], net))?;
-            let (status, view) = (lab.status(primary, "data")?, lab.view(primary)?);
+            let status = lab.status(primary, "data")?;
+            let view = lab.view(primary)?;
             let mut copies = status.peers.iter().flat_map(|peer| &peer.volumes);
             let is_ready =
                 copies.all(|it| it.peer_disk == DiskState::UpToDate) && view["volumes"][0]["state"] == "ready";

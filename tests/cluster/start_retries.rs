@@ -9,7 +9,8 @@ fn copy_starts_when_its_pool_appears() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     let primary = lab.primary("data");
-    let (pool, away) = (lab.pool_directory(1 - primary), lab.scratch().join("away"));
+    let pool = lab.pool_directory(1 - primary);
+    let away = lab.scratch().join("away");
     lab.kill(1 - primary);
     fs::rename(&pool, &away).unwrap();
     lab.start(1 - primary, None);

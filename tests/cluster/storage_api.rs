@@ -255,7 +255,8 @@ fn cancelled_evacuation_moves_no_further_volume() {
     let id = id_of(&json(lab, 0, "node evacuate alpha --no-wait")["operation"]);
     lab.wait_for_output(0, "volume show one", "replaced-by:charlie");
     assert_eq!(id_of(&json(lab, 1, "node evacuate alpha --no-wait")["operation"]), id);
-    let (cancel, wait) = (format!("operation cancel {id}"), format!("operation wait {id}"));
+    let cancel = format!("operation cancel {id}");
+    let wait = format!("operation wait {id}");
     check(lab, &[(&cancel, "changed"), (&cancel, "unchanged"), (&wait, "failed")]);
     lab.ok(0, "volume set one resync-rate=100M");
     lab.wait_until_idle();

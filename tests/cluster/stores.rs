@@ -34,7 +34,8 @@ fn primary_with_a_full_state_directory_is_replaced_and_returns_with_its_store() 
     let lab = Lab::unstarted();
     let directories = StateDirectories::mount(&lab);
     let mut lab = lab.started();
-    let (writer, observers) = (lab.writer(390), lab.observers());
+    let writer = lab.writer(390);
+    let observers = lab.observers();
     directories.fill(0);
     for value in 0..5 {
         lab.run(0, &format!("node attribute alpha small={value}"));
@@ -70,8 +71,10 @@ fn member_that_starts_on_a_read_only_state_directory_votes_once_it_is_writable()
 
 #[test]
 fn member_recovers_at_its_start_from_damage_to_any_file() {
-    let (mut lab, mut rng) = (Lab::new(), Rng::new(391));
-    let (writer, observers) = (lab.writer(391), lab.observers());
+    let mut lab = Lab::new();
+    let mut rng = Rng::new(391);
+    let writer = lab.writer(391);
+    let observers = lab.observers();
     for (side, damage) in [(1, Damage::Truncated), (ARBITER, Damage::Removed), (0, Damage::FlippedBit)] {
         wait_for_votes(&mut lab, 3);
         lab.wait_in_sync();
@@ -93,7 +96,8 @@ fn member_recovers_at_its_start_from_damage_to_any_file() {
 fn store_that_is_removed_under_a_running_daemon_is_rewritten_and_survives_a_restart() {
     let mut lab = Lab::new();
     wait_for_votes(&mut lab, 3);
-    let (writer, observers) = (lab.writer(392), lab.observers());
+    let writer = lab.writer(392);
+    let observers = lab.observers();
     for side in 0..3 {
         let moved = lab.nodes[side].dir.join("removed");
         fs::rename(store_of(&lab, side), &moved)
@@ -112,8 +116,10 @@ fn store_that_is_removed_under_a_running_daemon_is_rewritten_and_survives_a_rest
 
 #[test]
 fn one_of_two_without_a_tie_breaker_rejoins_after_losing_its_log() {
-    let (mut lab, mut rng) = (Lab::unstarted().started_as_pair(&[]), Rng::new(393));
-    let (writer, observers) = (lab.writer(393), lab.observers());
+    let mut lab = Lab::unstarted().started_as_pair(&[]);
+    let mut rng = Rng::new(393);
+    let writer = lab.writer(393);
+    let observers = lab.observers();
     for (side, damage) in [(1, Damage::Truncated), (0, Damage::Removed)] {
         wait_for_votes(&mut lab, 2);
         lab.wait_in_sync();
@@ -128,9 +134,11 @@ fn one_of_two_without_a_tie_breaker_rejoins_after_losing_its_log() {
 #[test]
 fn one_of_two_whose_store_fails_is_fenced_and_does_not_fence_its_peer() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(394), lab.observers());
+    let writer = lab.writer(394);
+    let observers = lab.observers();
     // The log cannot be rewritten while a file has the name of its directory.
-    let (store, moved) = (store_of(&lab, 0), lab.nodes[0].dir.join("moved"));
+    let store = store_of(&lab, 0);
+    let moved = lab.nodes[0].dir.join("moved");
     fs::write(&moved, "").expect("the directory is writable");
     renameat2(AT_FDCWD, &store, AT_FDCWD, &moved, RenameFlags::RENAME_EXCHANGE).expect("both exist");
     lab.wait_served_by(1);

@@ -105,7 +105,8 @@ fn interrupted_command_says_that_its_operation_continues() {
     lab.ok(0, "volume create data --size 16M --nodes alpha,bravo --multi-copy c-max-rate=250K resync-rate=250K");
     lab.fill("data", 1);
     let mut client = shimai(&lab, "volume add-copy data charlie").stderr(Stdio::piped()).spawn().unwrap();
-    let (mut errors, mut text) = (BufReader::new(client.stderr.take().unwrap()), String::new());
+    let mut errors = BufReader::new(client.stderr.take().unwrap());
+    let mut text = String::new();
     errors.read_line(&mut text).unwrap();
     lab.wait_for_output(0, "volume list", " adding-copy ");
     kill(Pid::from_raw(client.id().try_into().unwrap()), Signal::SIGINT).unwrap();

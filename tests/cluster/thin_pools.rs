@@ -10,7 +10,8 @@ const MIB: u64 = 1 << 20;
 
 /// Starts a cluster whose nodes share the thin pool `thin`.
 fn start(rules: Rules) -> (FileSystem, VolumeLab) {
-    let (file_system, lab) = (FileSystem::mount("mkfs.ext4", 96 * MIB), VolumeLab::under(rules));
+    let file_system = FileSystem::mount("mkfs.ext4", 96 * MIB);
+    let lab = VolumeLab::under(rules);
     lab.ok(0, &format!("pool create thin --thin --dir {}", file_system.path().join("pool").display()));
     (file_system, lab)
 }

@@ -27,7 +27,8 @@ pub(crate) fn wait_until_ready(lab: &Lab) {
 #[test]
 fn quorum_disk_vote_goes_to_the_serving_or_surviving_node() {
     let mut lab = with_disk();
-    let (writer, observers) = (lab.writer(90), lab.observers());
+    let writer = lab.writer(90);
+    let observers = lab.observers();
     lab.wait_for_output(1, "simulate --cut alpha-bravo", "alpha claims the vote");
     lab.network.partition(0, 1);
     lab.wait_for_output(1, "quorum status", "alpha has claimed it");
@@ -46,7 +47,8 @@ fn node_failing_quorum_ping_leaves_the_disk_vote_to_its_peer() {
     find("ping");
     let lab = with_disk();
     lab.run(0, "property set quorum-ping=10.77.0.253,10.77.0.254");
-    let (writer, observers) = (lab.writer(91), lab.observers());
+    let writer = lab.writer(91);
+    let observers = lab.observers();
     lab.network.unplug(0);
     lab.wait_served_by(1);
     lab.wait_for_output(0, "status", "take over a volume: quorum-ping");
@@ -56,7 +58,8 @@ fn node_failing_quorum_ping_leaves_the_disk_vote_to_its_peer() {
 #[test]
 fn failing_quorum_exec_blocks_takeover_but_does_not_demote() {
     let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(92), lab.observers());
+    let writer = lab.writer(92);
+    let observers = lab.observers();
     let fit = lab.scratch().join("fit");
     lab.nodes[0].ok(&["property", "set", &format!("quorum-exec=/bin/test -e {}", fit.display())]);
     (0..2).for_each(|side| lab.wait_for_output(side, "quorum status", "exited with 1"));
@@ -77,7 +80,8 @@ fn node_with_two_of_three_votes_takes_over_alone() {
     lab.wait_for_output(0, "quorum votes bravo 9", "1 to 8");
     lab.run(0, "quorum votes bravo 2");
     lab.wait_for_output(1, "quorum status", "3 of 3");
-    let (writer, observers) = (lab.writer(93), lab.observers());
+    let writer = lab.writer(93);
+    let observers = lab.observers();
     lab.kill(0);
     lab.wait_served_by(1);
     lab.wait_for_output(1, "quorum status", "alpha: MISSING");

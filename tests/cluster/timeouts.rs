@@ -44,8 +44,10 @@ fn long_timeouts_ride_out_pauses_of_every_member() {
     assert_eq!(query(&lab, ARBITER, "cluster timeouts")["timeouts"], "long");
     lab.run(0, "resource create ip vip address=10.77.0.100/24 op monitor interval=1s timeout=5s --with data");
     lab.wait_for_output(0, "timeline -1", "ip started on alpha");
-    let (writer, observers) = (lab.writer(90), lab.observers());
-    let (sessions, timeline) = (writer.sessions(), lab.run(0, "timeline -1"));
+    let writer = lab.writer(90);
+    let observers = lab.observers();
+    let sessions = writer.sessions();
+    let timeline = lab.run(0, "timeline -1");
     let length = Duration::from_secs(env_number("SHIMAI_PAUSE_SECONDS", 8));
     let roles: [fn(&Lab) -> usize; 4] = [|_| 0, leader, |_| ARBITER, |_| 1];
     for _ in 0..env_number("SHIMAI_PAUSES", 1) {
@@ -70,7 +72,8 @@ fn first_change_of_timeouts_needs_no_reply_from_every_member() {
 #[test]
 fn timeouts_change_in_both_directions_under_load_and_while_a_node_is_offline() {
     let mut lab = Lab::with_automatic_timeouts(&[]);
-    let (writer, observers) = (lab.writer(91), lab.observers());
+    let writer = lab.writer(91);
+    let observers = lab.observers();
 
     let sessions = writer.sessions();
     for value in ["long", "default", "long"] {

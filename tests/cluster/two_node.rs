@@ -36,7 +36,8 @@ fn powered_off_nodes(lab: &Lab) -> String {
 #[test]
 fn each_of_two_takes_over_when_the_other_is_lost() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(70), lab.observers());
+    let writer = lab.writer(70);
+    let observers = lab.observers();
     for (lost, left) in [(0, 1), (1, 0)] {
         lab.kill(lost);
         lab.wait_served_by(left);
@@ -51,7 +52,8 @@ fn each_of_two_takes_over_when_the_other_is_lost() {
 #[test]
 fn client_session_on_the_survivor_stays_open() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(71), lab.observers());
+    let writer = lab.writer(71);
+    let observers = lab.observers();
     let sessions = writer.sessions();
     lab.kill(1);
     writer.wait_for(1000, WAIT_TIMEOUT);
@@ -62,7 +64,8 @@ fn client_session_on_the_survivor_stays_open() {
 #[test]
 fn serving_node_wins_the_fencing_race_of_a_partitioned_pair() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(72), lab.observers());
+    let writer = lab.writer(72);
+    let observers = lab.observers();
     let sessions = writer.sessions();
     lab.network.unplug(1);
     until("bravo's power is cut", WAIT_TIMEOUT, || {
@@ -78,7 +81,8 @@ fn serving_node_wins_the_fencing_race_of_a_partitioned_pair() {
 #[test]
 fn primary_that_accepts_no_connection_is_not_fenced_by_its_outdated_peer() {
     let lab = pair();
-    let (writer, observers) = (lab.writer(75), lab.observers());
+    let writer = lab.writer(75);
+    let observers = lab.observers();
     lab.network.drop_replication();
     lab.network.drop_at(0, &["-p", "tcp", "--dport", "7780"]);
     // bravo would fence after one lease period and the delay of 5 s.
@@ -92,7 +96,8 @@ fn primary_that_accepts_no_connection_is_not_fenced_by_its_outdated_peer() {
 #[test]
 fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(73), lab.observers());
+    let writer = lab.writer(73);
+    let observers = lab.observers();
     let sessions = writer.sessions();
     let broken = lab.scratch().join("broken");
     fs::write(&broken, "").expect("the directory is writable");
@@ -118,7 +123,8 @@ fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
 #[test]
 fn gracefully_stopped_node_of_a_pair_is_not_fenced() {
     let mut lab = pair();
-    let (writer, observers) = (lab.writer(74), lab.observers());
+    let writer = lab.writer(74);
+    let observers = lab.observers();
     for ended in [1, 0] {
         lab.stop_daemon(ended);
         assert!(lab.is_primary(1 - ended), "the other one serves by now: {}", lab.summary());

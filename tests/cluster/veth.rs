@@ -32,10 +32,10 @@ fn passes(from: &UdpSocket, to: &UdpSocket, tries: u32) -> bool {
 #[test]
 fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
     let scenario = || {
-        let (far, mut there) =
-            (Namespace::begin().expect("we are root"), Netlink::open().expect("a netlink socket can be opened"));
-        let (near, mut here) =
-            (Namespace::begin().expect("we are root"), Netlink::open().expect("a netlink socket can be opened"));
+        let far = Namespace::begin().expect("we are root");
+        let mut there = Netlink::open().expect("a netlink socket can be opened");
+        let near = Namespace::begin().expect("we are root");
+        let mut here = Netlink::open().expect("a netlink socket can be opened");
         let ends = [NewInterface { index: NEAR.0, name: "near0" }, NewInterface { index: FAR.0, name: "far0" }];
         here.add_cable(ends[0], ends[1], &far).expect("a veth pair can be created");
         for (link, end) in [(&mut here, NEAR), (&mut there, FAR)] {

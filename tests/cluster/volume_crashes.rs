@@ -84,7 +84,8 @@ fn rollback_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
                 ("snapshot rollback data first --yes".into(), refill(lab).1)
             },
             is_done: |lab, &byte| {
-                let (found, saved) = (lab.size_and_fill("data").1, saved_snapshots(lab));
+                let found = lab.size_and_fill("data").1;
+                let saved = saved_snapshots(lab);
                 assert_eq!((found, saved.len()), if found == 1 { (1, 1) } else { (byte, 0) });
                 for (name, byte) in saved.into_iter().map(|name| (name, byte)).chain([("first".into(), 1)]) {
                     let volume = lab.volume("data").unwrap();

@@ -335,7 +335,8 @@ fn mounted_file_system_grows_after_a_kill_at_any_step() {
     cluster.sh(cluster.mounted(), "echo kept >/srv/data/file; sync /srv/data/file");
     let points = [None, Some("grow-file-system:before"), Some("grow-file-system:after")];
     for (size, point) in [316, 332, 348].into_iter().zip(points) {
-        let (before, command) = (cluster.file_system_mib(), format!("shimai volume grow data --size {size}M"));
+        let before = cluster.file_system_mib();
+        let command = format!("shimai volume grow data --size {size}M");
         match point {
             Some(point) => cluster.kill_at(point, &command),
             None => drop(cluster.sh(2, &command)),

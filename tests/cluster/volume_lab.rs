@@ -114,7 +114,8 @@ impl VolumeLab {
         // A short path leaves room for the socket of a volume with the longest name.
         let dir = tempfile::Builder::new().prefix("shimai-").tempdir().expect("there is room for a directory");
         let nodes = (0..count).map(|side| {
-            let (name, namespace) = (ALL_NAMES[side], network.namespaces[side].clone());
+            let name = ALL_NAMES[side];
+            let namespace = network.namespaces[side].clone();
             let node = Node::new(name, namespace, dir.path().join(name), (Vec::new(), Vec::new()));
             fs::write(node.config(), "").expect("the directory is writable");
             node

@@ -55,7 +55,10 @@ struct ModelRun {
 #[test]
 fn random_commands_destroy_only_what_they_name() {
     let seed = env_number("SHIMAI_CLUSTER_SEED", 1);
-    let (lab, rng, volumes, backups) = (VolumeLab::with_nodes(NODES), Rng::new(seed), BTreeMap::new(), BTreeMap::new());
+    let lab = VolumeLab::with_nodes(NODES);
+    let rng = Rng::new(seed);
+    let volumes = BTreeMap::new();
+    let backups = BTreeMap::new();
     let mut model = ModelRun { lab, rng, volumes, backups, down: None, listed: Value::Null, step: 0 };
     for (name, copies) in [("data", 2), ("logs", 3)] {
         model.create(name, copies);
@@ -211,7 +214,8 @@ impl ModelRun {
         assert_eq!(items(&self.listed).map(|volume| text(&volume["name"])).collect::<Vec<_>>(), names);
         for name in names {
             self.has_client(name);
-            let (volume, entry) = (&self.volumes[name], self.entry(name));
+            let volume = &self.volumes[name];
+            let entry = self.entry(name);
             assert_eq!(self.read(name, || self.lab.primary(name)), volume.contents, "{name}");
             for copy in items(&entry["copies"]).filter(|copy| copy["is-online"] == true) {
                 let disk = fs::read(text(&copy["path"])).expect("the disk exists");

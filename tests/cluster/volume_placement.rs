@@ -42,7 +42,8 @@ fn single_copy_is_grown_rolled_back_served_elsewhere_moved_and_replicated() {
 
 #[test]
 fn primaries_spread_when_volumes_are_created_and_when_their_node_is_lost() {
-    let (mut lab, names) = (VolumeLab::new(), ["one", "two", "three", "four"]);
+    let mut lab = VolumeLab::new();
+    let names = ["one", "two", "three", "four"];
     names.iter().for_each(|name| drop(lab.ok(0, &format!("volume create {name} --size 1M --copies 3"))));
     lab.wait_until_idle();
     assert_eq!(names.map(|name| lab.primary(name)), [0, 1, 2, 0]);
@@ -95,7 +96,8 @@ fn thin_directory_is_overcommitted_freed_by_trims_and_reported_when_it_fills(rul
     lab.ok(0, &format!("volume replace-disk data {}", ALL_NAMES[1 - lab.primary("data")]));
     lab.wait_until_idle();
     let used = || lab.copies("data").iter().map(|path| fs::metadata(path).unwrap().blocks() * 512).sum::<u64>();
-    let (before, mut client) = (used(), lab.open(lab.primary("data"), "data"));
+    let before = used();
+    let mut client = lab.open(lab.primary("data"), "data");
     client.trim(0, 1 << 20).and_then(|()| client.flush()).unwrap();
     assert!(before < 16 * MIB && used() + MIB < before, "{before} bytes before the trim, and {} after", used());
     let space = nix::sys::statvfs::statvfs(&file_system.path()).unwrap();

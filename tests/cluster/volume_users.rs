@@ -39,7 +39,8 @@ fn client_protects_the_data_through_a_failover(copies: usize) {
     lab.ok(0, &format!("volume create data --size 8M --nodes {}", NAMES[..copies].join(",")));
     lab.fill("data", 1);
     lab.ok(0, "snapshot create data one");
-    let (first, backups) = (lab.primary("data"), lab.backup_location("backups"));
+    let first = lab.primary("data");
+    let backups = lab.backup_location("backups");
     lab.ok(first, &format!("backup data {backups}"));
     lab.fill("data", 2);
     let restore = format!("restore --yes data {backups}");
@@ -51,7 +52,8 @@ fn client_protects_the_data_through_a_failover(copies: usize) {
         assert_eq!(lab.size_and_fill("data").1, 2);
     };
 
-    let (original, guest) = (export(&lab), format!("guest@{}", NAMES[first]));
+    let original = export(&lab);
+    let guest = format!("guest@{}", NAMES[first]);
     let _idle = open(&lab, "data/client=guest");
     assert_refused(&lab, &format!("on {} by an NBD client ({guest})", NAMES[first]));
     lab.kill(first);
@@ -176,7 +178,8 @@ fn forced_rollback_is_undone_if_a_service_fails_to_stop(rules: Rules) {
     lab.fill("data", 2);
     let disks = lab.copies("data");
     let marker = format!("{}/running-$(readlink /proc/self/ns/net)", lab.scratch().display());
-    let (start, monitor) = (format!("start=touch \"{marker}\""), format!("monitor=test -e \"{marker}\" || exit 7"));
+    let start = format!("start=touch \"{marker}\"");
+    let monitor = format!("monitor=test -e \"{marker}\" || exit 7");
     lab.node(0).ok(&["resource", "create", "app", "exec", &start, "stop=false", &monitor, "--with", "data", "--wait"]);
     let error = lab.refused(2, &format!("{ROLL_BACK} --force"));
     assert!(error.contains("data is unchanged: the stop of app failed"), "{error}");

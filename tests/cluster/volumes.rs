@@ -131,7 +131,8 @@ fn node_that_lost_only_its_log_waits_for_an_unmounted_pool(rules: Rules) {
     lab.ok(2, &format!("pool create files --dir {}", pool.display()));
     lab.ok(2, "volume create data --size 8M --pool files --nodes alpha,bravo");
     lab.wait_until_idle();
-    let (copies, secondary) = (lab.copies("data"), 1 - lab.primary("data"));
+    let copies = lab.copies("data");
+    let secondary = 1 - lab.primary("data");
     lab.kill(secondary);
     fs::rename(&pool, &away).unwrap();
     fs::remove_file(lab.node(secondary).dir.join("state/cluster/log")).unwrap();

@@ -38,11 +38,15 @@ pub(crate) struct Writer {
 impl Writer {
     /// Starts writing. The connectors in `connectors` are tried in turn.
     pub(crate) fn start(mut connectors: Vec<Connector>, seed: u64) -> Self {
-        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicU64::new(0));
         let sessions = Arc::new(AtomicU64::new(0));
-        let (is_stopping, count, opened) = (should_stop.clone(), acknowledged.clone(), sessions.clone());
+        let is_stopping = should_stop.clone();
+        let count = acknowledged.clone();
+        let opened = sessions.clone();
         let thread = std::thread::spawn(move || {
-            let (mut ledger, mut rng) = (Ledger::default(), Rng::new(seed));
+            let mut ledger = Ledger::default();
+            let mut rng = Rng::new(seed);
             while !is_stopping.load(Ordering::Relaxed) {
                 for connector in &mut connectors {
                     let Ok(nbd) = connector() else {

@@ -141,8 +141,8 @@ fn named_schedules_and_snapshot_groups_keep_their_stored_form() {
 
 #[test]
 fn exports_keep_their_stored_form_and_are_absent_while_unused() {
-    let (stored, mut volume) =
-        (include_str!("fixtures/exports.json").trim(), shimai::cluster::catalog::Volume::default());
+    let stored = include_str!("fixtures/exports.json").trim();
+    let mut volume = shimai::cluster::catalog::Volume::default();
     assert!(!serde_json::to_string(&volume).unwrap().contains("exports"));
     volume.exports = serde_json::from_str(stored).unwrap();
     assert!(serde_json::to_string(&volume).unwrap().contains(&format!("\"exports\":{stored}")));

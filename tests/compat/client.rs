@@ -37,11 +37,14 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn start(site: &Site, volume: &'static str) -> Self {
-        let (acknowledged, should_stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, stop) = (Arc::clone(&acknowledged), Arc::clone(&should_stop));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::clone(&acknowledged);
+        let stop = Arc::clone(&should_stop);
         let sockets = COPY_NODES.map(|node| site.nbd_socket(node, volume));
         let thread = std::thread::spawn(move || {
-            let (mut ledger, mut connection) = (Ledger::new(), None);
+            let mut ledger = Ledger::new();
+            let mut connection = None;
             for write in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 // An unacknowledged write is repeated on the next Primary, so each block has one possible content.
                 until("a write is acknowledged", SHORT, || {

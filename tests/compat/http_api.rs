@@ -92,7 +92,8 @@ fn released_requests_get_the_same_statuses_and_keys() {
 
 /// Sends a request as an operator, and returns the status and the body of the reply.
 fn send(site: &Site, request: &str, key: &str, body: &str) -> (u16, String) {
-    let (address, mut reply) = (site.http_address("alpha"), String::new());
+    let address = site.http_address("alpha");
+    let mut reply = String::new();
     let mut stream = TcpStream::connect(&address).unwrap();
     stream.set_read_timeout(Some(SHORT)).unwrap();
     let mut head = format!("Host: {address}\r\nAuthorization: Basic {}\r\n", BASE64_STANDARD.encode(OPERATOR));

@@ -292,7 +292,8 @@ fn metrics(text: &str) -> BTreeSet<String> {
 }
 
 fn get(site: &Site, node: &str, path: &str) -> String {
-    let (address, mut reply) = (site.http_address(node), String::new());
+    let address = site.http_address(node);
+    let mut reply = String::new();
     let mut stream = TcpStream::connect(&address).unwrap();
     stream.set_read_timeout(Some(SHORT)).unwrap();
     write!(stream, "GET /{path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();

@@ -186,7 +186,8 @@ pub(crate) fn read_as_client(site: &Site, volume: &str, client: &str) -> anyhow:
     let mut size_and_flags = [0; 10];
     tls.read_exact(&mut size_and_flags)?;
     tls.write_all(&request(COMMAND_READ, BYTES as u32))?;
-    let (mut reply, mut data) = ([0; 16], vec![0; BYTES]);
+    let mut reply = [0; 16];
+    let mut data = vec![0; BYTES];
     tls.read_exact(&mut reply)?;
     anyhow::ensure!(reply[4..8] == [0; 4], "the read has failed: {reply:?}");
     tls.read_exact(&mut data)?;

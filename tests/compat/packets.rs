@@ -28,7 +28,8 @@ fn assert_bytes(message: Extension, head: &[u8], numbers: &[u64]) {
 fn released_multi_copy_messages_keep_their_bytes() {
     use CopyMessage as M;
     assert_eq!(Features::MULTI_COPY.0, 1 << 22);
-    let (node, generation) = (NodeId::new(3).unwrap(), GenerationId(20));
+    let node = NodeId::new(3).unwrap();
+    let generation = GenerationId(20);
     let check = |message, head: &[u8], numbers: &[u64]| assert_bytes(Extension::Copy(message), head, numbers);
     for (flag, lag_ms) in [(1, None), (2, Some(0)), (4, Some(24))] {
         let status = NodeStatus {

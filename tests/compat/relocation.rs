@@ -44,7 +44,8 @@ pub(crate) fn relocate_store(site: &Site, member: &str) {
     let relocated = |name: &str| -> Vec<String> { read_records(&site.path(name)).iter().map(relocate).collect() };
     write_records(&site.path(&snapshot), &relocated(&snapshot));
 
-    let (mut records, file) = (relocated(&log), fs::metadata(site.path(&log)).unwrap());
+    let mut records = relocated(&log);
+    let file = fs::metadata(site.path(&log)).unwrap();
     let mut head: Value = serde_json::from_str(&records[0]).unwrap();
     let created = file.created().ok().map(|created| created.duration_since(UNIX_EPOCH).unwrap());
     head["binding"] = json!({
@@ -58,7 +59,9 @@ pub(crate) fn relocate_store(site: &Site, member: &str) {
 
 /// Reads the release's record format: magic, length, CRC of the payload, CRC of these three, payload, padding.
 pub(crate) fn read_records(path: &Path) -> Vec<String> {
-    let (bytes, mut at, mut records) = (fs::read(path).unwrap(), 0, Vec::new());
+    let bytes = fs::read(path).unwrap();
+    let mut at = 0;
+    let mut records = Vec::new();
     while at < bytes.len() {
         let length = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
         // A running daemon may be appending the last record.

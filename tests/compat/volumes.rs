@@ -60,7 +60,8 @@ fn v09_metadata_keeps_out_of_sync_bits_and_hot_extents() {
 fn check_crashed_primary(format: &str) {
     let mut site = Site::with_fixture(format);
     for node in NODES {
-        let (dump, released) = (site.run(node, "dump-md --force data"), site.text(&format!("{node}/dump-md")));
+        let dump = site.run(node, "dump-md --force data");
+        let released = site.text(&format!("{node}/dump-md"));
         assert!(released.contains(&format!("version \"{format}\";")), "{released}");
         let without_comments: Vec<&str> = dump.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(without_comments, released.lines().collect::<Vec<_>>());

@@ -53,7 +53,8 @@ impl Client {
     /// Issues one random operation, as a database might: a batch of writes, a read, zeroes or a flush.
     pub(crate) fn run_operation(&mut self, nbd: &mut Nbd, rng: &mut Rng) -> Result<(), String> {
         let mut draw = |extent| {
-            let (first, count) = (rng.below(USED_SECTORS - REQUEST_SECTORS_MAX), 1 + rng.below(REQUEST_SECTORS_MAX));
+            let first = rng.below(USED_SECTORS - REQUEST_SECTORS_MAX);
+            let count = 1 + rng.below(REQUEST_SECTORS_MAX);
             // Keep FUA rare: on a file it flushes everything, leaving little to lose.
             (sectors(extent, first, count), rng.below(100) == 0)
         };

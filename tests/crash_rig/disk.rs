@@ -149,8 +149,15 @@ impl Filesystem for Shared {
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let size = self.state().media.bytes.len() as u64;
         let [atime, mtime, ctime, crtime] = [UNIX_EPOCH; 4];
-        let (kind, perm, blocks) = (FileType::RegularFile, 0o600, size / 512);
-        let (nlink, uid, gid, rdev, flags, blksize) = (1, 0, 0, 0, 0, 4096);
+        let kind = FileType::RegularFile;
+        let perm = 0o600;
+        let blocks = size / 512;
+        let nlink = 1;
+        let uid = 0;
+        let gid = 0;
+        let rdev = 0;
+        let flags = 0;
+        let blksize = 4096;
         let attributes = FileAttr {
             ino,
             size,

@@ -46,7 +46,8 @@ pub(crate) const FAULTS: [Fault; 12] = [
 /// Calls `inject` with the faults in `first`, then with random ones until `length` has passed. Returns a summary of
 /// counts and time.
 pub(crate) fn inject_faults(first: &[Fault], seed: u64, length: Duration, mut inject: impl FnMut(Fault)) -> String {
-    let (mut rng, started) = (Rng::new(seed << 32), Instant::now());
+    let mut rng = Rng::new(seed << 32);
+    let started = Instant::now();
     let more = std::iter::repeat_with(|| FAULTS[rng.below(FAULTS.len() as u64) as usize]);
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for fault in first.iter().copied().chain(more.take_while(|_| started.elapsed() < length)) {

@@ -34,7 +34,8 @@ impl VolatileMedia {
     /// Simulates cache loss: all unflushed writes are lost, or none, or each sector gets a random version. Returns the
     /// number of reverted sectors.
     pub(super) fn lose_cache(&mut self, rng: &mut Rng) -> u64 {
-        let (mode, mut count) = (rng.below(4), 0);
+        let mode = rng.below(4);
+        let mut count = 0;
         for (sector, versions) in std::mem::take(&mut self.old_versions) {
             let version = match mode {
                 0 => versions.first(),

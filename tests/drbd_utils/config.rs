@@ -29,7 +29,8 @@ fn drbdadm(path: &Path, version: &str) -> Output {
 /// Returns the node ids in a drbdadm dump, by resource and host.
 fn ids(dump: &str) -> BTreeMap<(String, String), String> {
     let mut ids = BTreeMap::new();
-    let (mut resource, mut host) = (String::new(), String::new());
+    let mut resource = String::new();
+    let mut host = String::new();
     for line in dump.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix("resource ").and_then(|line| line.strip_suffix(" {")) {
             resource = name.trim_matches('"').to_owned();
@@ -63,7 +64,8 @@ fn files_accepted_by_drbdadm_produce_the_same_dump() {
             }
         };
         let ours = config.dump(NODE);
-        let (left, right) = (normalized_statements(&theirs, false), normalized_statements(&ours, false));
+        let left = normalized_statements(&theirs, false);
+        let right = normalized_statements(&ours, false);
         if left != right {
             differences.push(format!("{name}:\n--- drbdadm\n{}\n--- ours\n{}", left.join("\n"), right.join("\n")));
         }

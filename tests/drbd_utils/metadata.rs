@@ -115,7 +115,8 @@ fn drbdmeta_creates_identical_metadata() {
         let device = Device::create(&superblock, layout, bytes);
         device.write(layout.superblock, &[0; BLOCK]);
         device.write(layout.activity_log, &vec![0; striping.ring_blocks() as usize * BLOCK]);
-        let (stripes, peers) = (striping.stripes.to_string(), peers.to_string());
+        let stripes = striping.stripes.to_string();
+        let peers = peers.to_string();
         let mut command = vec!["create-md"];
         if format == Format::V09 {
             command.push(&peers);
@@ -221,7 +222,8 @@ fn drbdmeta_apply_al_sets_the_same_bits() {
 
         device.drbdmeta(&[], &["apply-al"]);
         assert!(device.read(layout.superblock, BLOCK) == superblock.encode(), "{format} {peers} {}", device.bytes);
-        let (theirs, ours) = (device.read(layout.bitmap, area), bitmap_pages(&words, area));
+        let theirs = device.read(layout.bitmap, area);
+        let ours = bitmap_pages(&words, area);
         let differing = theirs.iter().zip(&ours).position(|(theirs, ours)| theirs != ours);
         assert_eq!(differing, None, "{format} {peers} {}: of {area} bytes", device.bytes);
     }

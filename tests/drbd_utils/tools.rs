@@ -67,14 +67,15 @@ fn hosts(path: &Path) -> BTreeSet<String> {
 #[test]
 fn sh_queries_match_drbdadm() {
     let links = Links::new();
-    let (mut differences, mut compared) = (Vec::new(), 0);
+    let mut differences = Vec::new();
+    let mut compared = 0;
     for path in files() {
         for host in hosts(&path) {
             let file = path.to_string_lossy();
             let queries_to_run = QUERIES.iter().map(|query| vec!["-c", &file, query, "all"]);
             for args in queries_to_run.chain([vec!["-c", &file, "sh-resources"], vec!["-c", &file, "sh-nop"]]) {
-                let ((exit, out, err), expected) =
-                    (links.run_shimai("drbdadm", &host, &args), run_drbdadm(&host, &args));
+                let (exit, out, err) = links.run_shimai("drbdadm", &host, &args);
+                let expected = run_drbdadm(&host, &args);
                 compared += usize::from(!expected.1.is_empty());
                 if (exit, &out) != (expected.0, &expected.1) {
                     differences
@@ -124,7 +125,8 @@ fn close_templates(xml: &str) -> String {
 #[test]
 fn the_xml_of_a_configuration_is_that_of_drbdadm() {
     let links = Links::new();
-    let (mut differences, mut compared) = (Vec::new(), 0);
+    let mut differences = Vec::new();
+    let mut compared = 0;
     for path in copies(links.0.path()) {
         let file = path.to_string_lossy();
         let named = hosts(&path);
@@ -135,8 +137,8 @@ fn the_xml_of_a_configuration_is_that_of_drbdadm() {
             let resources = resources.split_whitespace().filter(|_| host != "stranger");
             for target in ["all"].into_iter().chain(resources) {
                 let args = ["-c", &file, "dump-xml", target];
-                let ((exit, out, err), expected) =
-                    (links.run_shimai("drbdadm", &host, &args), run_drbdadm(&host, &args));
+                let (exit, out, err) = links.run_shimai("drbdadm", &host, &args);
+                let expected = run_drbdadm(&host, &args);
                 compared += 1;
                 if (exit, out.clone()) != (expected.0, close_templates(&expected.1)) {
                     differences.push(format!(
@@ -211,7 +213,8 @@ fn sh_queries_resolve_targets_like_drbdadm() {
     let mut differences = Vec::new();
     for query_args in queries_to_run {
         let args = [&["-c", &file], &query_args[..]].concat();
-        let (ours, expected) = (links.run_shimai("drbdadm", "alpha", &args), run_drbdadm("alpha", &args));
+        let ours = links.run_shimai("drbdadm", "alpha", &args);
+        let expected = run_drbdadm("alpha", &args);
         // The usage texts differ.
         let is_usage = expected.1.contains("USAGE");
         if ours.0 != expected.0 || ours.1 != expected.1 && !is_usage {

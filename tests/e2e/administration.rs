@@ -26,7 +26,8 @@ fn wiped_metadata_is_gone_and_restored_metadata_is_as_before() {
         write_mib(&cluster, 4);
         cluster.wait_in_sync();
         cluster.b.ok(&["down", RESOURCE]);
-        let (text, location) = (cluster.scratch().join("bravo.md"), &cluster.b.metadata[0]);
+        let text = cluster.scratch().join("bravo.md");
+        let location = &cluster.b.metadata[0];
         fs::write(&text, cluster.b.ok(&["dump-md", RESOURCE])).expect("the directory is writable");
         let before = without_comments(&location.drbdmeta(&["dump-md"]));
         let data = read_at(&cluster.b.disks[0], 0, 4 << 20);
@@ -129,7 +130,8 @@ fn show_gi_explains_the_generations_that_get_gi_prints() {
     let of_bravo = cluster.b.ok(&["get-gi", RESOURCE]);
     let current = of_bravo.split(':').next().expect("the current generation comes first");
     assert!(show(&cluster.b).contains(current), "{current} is not in\n{}", show(&cluster.b));
-    let (explained, size) = (show(&cluster.b), cluster.a.status().volumes[0].size_sectors);
+    let explained = show(&cluster.b);
+    let size = cluster.a.status().volumes[0].size_sectors;
     let facts = ["current generation", "flags: Secondary, StandAlone, UpToDate", "meta-data: clean"];
     for fact in facts.map(str::to_owned).into_iter().chain([format!("({size} sectors)")]) {
         assert!(explained.contains(&fact), "{fact} is not in\n{explained}");
@@ -172,7 +174,9 @@ fn bench_loads_the_volume_and_counts_what_it_did() {
     let report: serde_json::Value = serde_json::from_str(&text).expect("it is JSON");
     let count =
         |kind: &str| report["kinds"][kind]["requests"].as_u64().unwrap_or_else(|| panic!("no {kind} in {text}"));
-    let (reads, writes, flushes) = (count("read"), count("write"), count("flush"));
+    let reads = count("read");
+    let writes = count("write");
+    let flushes = count("flush");
     assert!(reads > writes && writes > 0, "the load is 70 % reads: {text}");
     // Each connection may be off by one flush in flight.
     assert!(flushes + 2 >= writes / 50 && flushes <= writes / 50 + 2, "{text}");

@@ -44,7 +44,8 @@ impl Agent {
 
     /// Wraps `shimai` so that the shell code `code` runs before each `shimai VERB data` from the agent.
     fn run_before(&self, verb: &str, code: &str) {
-        let (text, program) = (self.programs.join("text"), self.programs.join("shimai"));
+        let text = self.programs.join("text");
+        let program = self.programs.join("shimai");
         fs::write(
             &text,
             format!("#!/bin/sh\ncase $* in *' {verb} {RESOURCE}') {code} ;; esac\nexec '{SHIMAI}' \"$@\"\n"),
@@ -115,7 +116,8 @@ fn the_scripts_are_plain_sh() {
 #[test]
 fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
     let cluster = Cluster::new(Options::default());
-    let (agent, a) = (Agent::new(&cluster), &cluster.a);
+    let agent = Agent::new(&cluster);
+    let a = &cluster.a;
     agent.assert_exit(a, "dance", UNIMPLEMENTED);
     let described = agent.call(a, "meta-data", &[("drbd_resource", "")]);
     assert!(described.exit == Some(SUCCESS) && described.out.contains("<resource-agent name=\"volume\""));
@@ -146,7 +148,8 @@ fn the_agent_starts_promotes_demotes_and_stops() {
     let mut cluster = Cluster::new(Options::default());
     let agent = Agent::new(&cluster);
     cluster.start();
-    let (a, b) = (&cluster.a, &cluster.b);
+    let a = &cluster.a;
+    let b = &cluster.b;
     agent.assert_result(a, "start", &[], (GENERIC, "next: shimai create-md"));
     agent.assert_exit(a, "stop", SUCCESS);
     cluster.create_md();
@@ -212,7 +215,9 @@ fn daemon_exit_during_an_action_passes_stop_and_fails_promote() {
 #[test]
 fn the_agent_scores_data_and_tells_failures_apart() {
     let cluster = Cluster::ready(Options::default());
-    let (agent, a, b) = (Agent::new(&cluster), &cluster.a, &cluster.b);
+    let agent = Agent::new(&cluster);
+    let a = &cluster.a;
+    let b = &cluster.b;
     let other_scores = [("adjust_master_score", "1 2 3 4")];
     agent.assert_score(b, &[], SUCCESS, Some(10000));
     agent.assert_exit(a, "promote", SUCCESS);

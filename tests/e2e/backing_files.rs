@@ -84,7 +84,8 @@ fn a_loop_device_whose_file_is_truncated_fails() {
 #[test]
 fn unplugged_device_with_external_metadata_returns_with_its_data() {
     let cluster = Cluster::new(Options { disk_mib: 8, meta_disk: MetaDisk::Flexible, ..Options::default() });
-    let (file, saved) = (cluster.b.disks[0].clone(), cluster.scratch().join("saved"));
+    let file = cluster.b.disks[0].clone();
+    let saved = cluster.scratch().join("saved");
     let device = LoopDevice::attach(&file, 512);
     cluster.b.edit_config(&file.display().to_string(), device.path());
     let cluster = cluster.into_ready();
@@ -94,7 +95,8 @@ fn unplugged_device_with_external_metadata_returns_with_its_data() {
     set_length(&file, 0);
     update_size();
     // The watch checks the size before the path, so this warning shows that it has seen size 0.
-    let (metadata, elsewhere) = (&cluster.b.metadata[0].file, cluster.scratch().join("elsewhere"));
+    let metadata = &cluster.b.metadata[0].file;
+    let elsewhere = cluster.scratch().join("elsewhere");
     fs::rename(metadata, &elsewhere).expect("the directory is writable");
     until("the periodic disk check has run", SHORT, || match cluster.b.ok(&["why", RESOURCE]) {
         why if why.contains("was removed or renamed") || why.contains("was truncated") => Ok(()),
@@ -120,7 +122,8 @@ fn a_truncated_metadata_file_fails_the_disk() {
 #[test]
 fn a_removed_or_replaced_file_is_a_warning_until_it_is_back() {
     let cluster = Cluster::with_primary(Options { disk_mib: 8, ..Options::default() });
-    let (disk, elsewhere) = (&cluster.b.disks[0], cluster.scratch().join("elsewhere"));
+    let disk = &cluster.b.disks[0];
+    let elsewhere = cluster.scratch().join("elsewhere");
     let wait_for = |command: &str, needle: &str| {
         until(needle, SHORT, || match cluster.b.ok(&[command, RESOURCE]) {
             text if text.contains(needle) => Ok(()),

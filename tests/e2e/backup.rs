@@ -46,7 +46,8 @@ fn file(cluster: &Cluster, number: usize, volume: u64) -> PathBuf {
 }
 
 fn read_by_qemu(cluster: &Cluster, number: usize, volume: u64) -> Vec<u8> {
-    let (file, raw) = (file(cluster, number, volume), cluster.scratch().join("raw"));
+    let file = file(cluster, number, volume);
+    let raw = cluster.scratch().join("raw");
     run(tool("qemu-img").arg("check").arg(&file));
     run(tool("qemu-img").arg("convert").args([&file, &raw]));
     fs::read(raw).unwrap()
@@ -106,7 +107,8 @@ fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
     let payload = |number: u64| number.to_le_bytes().repeat(512);
     let mut cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 20, ..Options::default() });
     let open = |volume| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{volume}")).unwrap();
-    let (mut clients, done) = ([0, 1].map(open), std::sync::Arc::new(AtomicU64::new(0)));
+    let mut clients = [0, 1].map(open);
+    let done = std::sync::Arc::new(AtomicU64::new(0));
     let written = done.clone();
     let writer = std::thread::spawn(move || {
         for (number, (volume, at)) in (1..).map(|number| (number, position(number))) {
@@ -202,7 +204,8 @@ fn libnbd_and_qemu_read_a_dirty_bitmap_and_an_image() {
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 1M 65k"]);
     let second = checkpoints(&cluster.b, "create").remove(0);
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 2 0 4M"]);
-    let (image, context) = (&second.images[0], format!("qemu:dirty-bitmap:{first}"));
+    let image = &second.images[0];
+    let context = format!("qemu:dirty-bitmap:{first}");
 
     let map = nbdinfo_all(&["--json", &format!("--map={context}"), image]);
     let dirty = map.as_array().unwrap().iter().filter(|it| it["description"] == "dirty");
@@ -231,7 +234,8 @@ fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
         );
     }
     client.write(0, &[3; 4096]).unwrap();
-    let (before, last) = (contents(&cluster.a), backup_dir(&cluster, 2));
+    let before = contents(&cluster.a);
+    let last = backup_dir(&cluster, 2);
     let refused = |node: &Node, why: &str| {
         let output = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
         assert!(output.contains(why), "{output}");
@@ -298,7 +302,8 @@ fn disk_whose_record_kernel_drbd_has_erased_has_no_checkpoints() {
 #[test]
 fn keep_deletes_only_whole_old_chains_and_restore_takes_the_same_directory() {
     let cluster = Cluster::with_primary(Options::default());
-    let (node, scratch) = (&cluster.a, cluster.scratch());
+    let node = &cluster.a;
+    let scratch = cluster.scratch();
     let directory = scratch.to_str().unwrap();
     let kept = || (1..=9).filter(|number| file(&cluster, *number, 0).exists()).collect::<Vec<_>>();
     let rounds: [(&str, &[usize]); 5] = [

@@ -226,7 +226,8 @@ fn a_second_daemon_does_not_get_the_disk() {
     let cluster = Cluster::with_primary(Options::default());
     // A node of a second pair, configured with the disk that is in use.
     let mut second_cluster = Cluster::new(Options::default());
-    let (own, others) = (second_cluster.a.disks[0].display().to_string(), cluster.a.disks[0].display().to_string());
+    let own = second_cluster.a.disks[0].display().to_string();
+    let others = cluster.a.disks[0].display().to_string();
     second_cluster.a.edit_config(&own, &others);
     second_cluster.a.start();
     let message = second_cluster.a.refused(&["up", RESOURCE], 10);

@@ -43,7 +43,8 @@ fn extents_kib(blocks: &[u64]) -> u64 {
 /// Returns the KiB that a dead node's bitmap and activity log mark. Asserts that this is at most the extents of
 /// `blocks`, the writes since its attach.
 fn marked_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
-    let (marked, bound) = (cluster.marked_kib(dead), extents_kib(blocks));
+    let marked = cluster.marked_kib(dead);
+    let bound = extents_kib(blocks);
     assert!(
         marked <= bound,
         "{}'s metadata marks {marked} KiB, but the writer touched extents of only {bound}",
@@ -54,7 +55,8 @@ fn marked_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
 
 /// Asserts that a restarted node received at most `marked` KiB plus the `writes_since` blocks written afterwards.
 fn assert_resync_bounded(node: &Node, marked: u64, writes_since: u64) {
-    let (moved, bound) = (transferred_kib(node), marked + writes_since * BLOCK / 1024);
+    let moved = transferred_kib(node);
+    let bound = marked + writes_since * BLOCK / 1024;
     println!("{}: {moved} KiB of {bound}", node.name);
     assert!(moved <= bound, "{moved} KiB were resynced; {marked} were marked, {writes_since} blocks written meanwhile");
 }

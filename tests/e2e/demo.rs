@@ -88,7 +88,8 @@ fn start_demo(dir: &Path, args: &[&str], log: &Path, marker: &str) -> Child {
 /// Interrupts the demo once it prints `marker`, and asserts the exit code and that nothing is left behind.
 fn check_interrupt(args: &[&str], marker: &str, exit: i32, interrupt: fn(&Child)) {
     let test = TempDir::new().expect("a temporary directory can be created");
-    let (dir, log) = (demo_dir(&test), test.path().join("log"));
+    let dir = demo_dir(&test);
+    let log = test.path().join("log");
     let mut demo = start_demo(&dir, args, &log, marker);
     interrupt(&demo);
     let code = ended("the demonstration", &mut demo, LONG);
@@ -126,7 +127,8 @@ fn a_demonstration_that_would_be_kept_leaves_nothing_behind_if_it_does_not_come_
 #[test]
 fn the_daemons_of_a_killed_demonstration_end_too() {
     let test = TempDir::new().expect("a temporary directory can be created");
-    let (dir, log) = (demo_dir(&test), test.path().join("log"));
+    let dir = demo_dir(&test);
+    let log = test.path().join("log");
     let mut demo = start_demo(&dir, &[], &log, "4 KiB writes");
     kill_child(&mut demo);
     until("the daemons have ended", LONG, || {

@@ -240,7 +240,8 @@ fn drbdmon_shows_the_pair() {
 #[test]
 fn drbdadm_and_drbdsetup_aliases_match_output_and_exit_codes() {
     let cluster = pair();
-    let (a, b) = (&cluster.a, &cluster.b);
+    let a = &cluster.a;
+    let b = &cluster.b;
     assert_eq!(ok(a, "drbdadm role data"), "Primary/Secondary\n");
     assert_eq!(ok(a, "drbdsetup role data"), "Primary/Secondary\n");
     assert_eq!(ok(b, "drbdadm cstate data"), "Connected\n");

@@ -193,7 +193,8 @@ impl Scenario {
     fn crash_secondary(&mut self) {
         let work = self.reopen();
         let was_alpha = !self.is_alpha_primary;
-        let (uri, dir) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
+        let uri = self.primary().nbd_uri(RAW);
+        let dir = self.cluster.scratch().to_owned();
         let goal = written_kib(&self.primary().status()) + FIO_BYTES / 1024 / 8 + self.dice.below(FIO_BYTES / 1024);
         std::thread::scope(|scope| {
             let fio = scope.spawn(|| clients::fio_verify(&uri, &dir, FIO_JOBS, FIO_BYTES, None));
@@ -214,7 +215,8 @@ impl Scenario {
 
     fn outage(&mut self) {
         let work = self.reopen();
-        let (uri, dir) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
+        let uri = self.primary().nbd_uri(RAW);
+        let dir = self.cluster.scratch().to_owned();
         let goal = written_kib(&self.primary().status()) + FIO_BYTES / 1024 / 8 + self.dice.below(FIO_BYTES / 1024);
         std::thread::scope(|scope| {
             let fio = scope.spawn(|| clients::fio_verify(&uri, &dir, FIO_JOBS, FIO_BYTES, None));

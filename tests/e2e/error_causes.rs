@@ -104,7 +104,8 @@ fn grown_disk_under_another_path_is_recognised_and_recovered() {
         cluster.wait_in_sync();
         let node = &cluster.b;
         node.ok(&["down", RESOURCE]);
-        let (larger, state) = (node.dir.join("larger.img"), node.dir.join("state"));
+        let larger = node.dir.join("larger.img");
+        let state = node.dir.join("state");
         // Without holes, as on a block device.
         let mut bytes = fs::read(&node.disks[0]).unwrap();
         bytes.resize(40 << 20, 0);

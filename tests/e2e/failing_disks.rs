@@ -154,7 +154,8 @@ fn check_filled(nbd: &mut Nbd, disk: &Path) {
 fn check_full_disk(side: usize) {
     let disk = FullDisk::new();
     let cluster = pair_with(options("on-io-error detach"), side, &disk.file(), &disk.file());
-    let (full_node, healthy_node) = (cluster.nodes()[side], cluster.nodes()[1 - side]);
+    let full_node = cluster.nodes()[side];
+    let healthy_node = cluster.nodes()[1 - side];
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     fill(&mut nbd);
     full_node.wait("the disk is detached", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);

@@ -134,7 +134,8 @@ fn a_node_alone_is_promoted_when_its_peer_is_fenced() {
 #[test]
 fn a_target_whose_handler_refuses_keeps_its_data() {
     let cluster = cluster(Options { formats: Format::MIXED, ..Options::default() });
-    let (a, b) = (&cluster.a, &cluster.b);
+    let a = &cluster.a;
+    let b = &cluster.b;
     set_exit(b, "before-resync-target", 1);
     cluster.cut(a);
     b.wait("the loss of the peer is noticed", LONG, |status| !is_connected(status));

@@ -111,7 +111,8 @@ fn nodes_on_different_back_ends_replicate_and_show_theirs_in_the_status() {
     assert_eq!(cluster.nodes().map(backend_of), ["threads", "uring"]);
     for (node, pattern) in cluster.nodes().into_iter().zip(1..) {
         node.ok(&["primary", RESOURCE]);
-        let (write, read) = (format!("write -f -P {pattern} 0 1M"), format!("read -P {pattern} 0 1M"));
+        let write = format!("write -f -P {pattern} 0 1M");
+        let read = format!("read -P {pattern} 0 1M");
         run(tool("qemu-io").args(["-f", "raw", "-c", &write, "-c", &read, &node.nbd_uri(0)]));
         node.ok(&["secondary", RESOURCE]);
         cluster.assert_in_sync_and_identical();

@@ -174,7 +174,8 @@ fn adjust_shows_a_plan_and_then_does_it() {
 #[test]
 fn trial_adjust_is_rolled_back_unless_the_peer_reconnects() {
     let cluster = Cluster::ready(Options::default());
-    let (before, after) = (format!(":{PORT}"), format!(":{}", PORT + 1));
+    let before = format!(":{PORT}");
+    let after = format!(":{}", PORT + 1);
     cluster.a.edit_config(&before, &after);
     let result = cluster.a.shimai(&["adjust", "--trial", "2", RESOURCE]);
     assert!(result.exit != Some(0) && result.err.contains("the previous settings were restored"), "{result:?}");

@@ -57,7 +57,8 @@ fn writes_and_a_resync_go_through_tls() {
 
 #[test]
 fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_refused() {
-    let (authority, untrusted_authority) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let untrusted_authority = Authority::new();
     let mut cluster = with_tls(&authority);
     let dir = cluster.scratch().join("tls/bravo");
     let trusted = fs::read(dir.join("ca-cert.pem")).unwrap();
@@ -128,7 +129,8 @@ fn a_resync_is_compressed_where_both_ask_for_it_and_it_gains() {
         let table = fs::read_to_string(format!("/proc/{}/net/dev", cluster.a.process())).unwrap();
         table.lines().filter_map(|line| line.split_once(':')?.1.split_whitespace().nth(8)?.parse::<u64>().ok()).sum()
     };
-    let (mut client, mut rng) = (Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap(), Rng::new(3));
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
+    let mut rng = Rng::new(3);
     for (theirs, mib) in [("lz4", 4..6), ("none", 20..24)] {
         cluster.b.ok(&["disconnect", RESOURCE]);
         cluster.a.wait("the peer has left", LONG, |status| !is_connected(status));

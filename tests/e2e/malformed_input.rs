@@ -265,7 +265,8 @@ fn ten_thousand_connections_at_each_socket_leave_nothing_behind() {
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 7, Ledger::default());
     load.wait_for(200);
     let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", cluster.a.process())).expect("it runs").count();
-    let (open, resident) = (descriptors(), cluster.a.resident_bytes());
+    let open = descriptors();
+    let resident = cluster.a.resident_bytes();
     for socket in [cluster.a.nbd_socket(), cluster.a.run_dir().join("control.sock")] {
         (0..10_000).for_each(|_| drop(UnixStream::connect(&socket).expect("the daemon listens")));
     }

@@ -43,7 +43,8 @@ fn a_thousand_clients_write_to_a_hundred_volumes() {
 #[test]
 fn idle_client_is_disconnected_and_a_busy_one_is_not() {
     let cluster = primary_with(&["--nbd-idle-timeout=3", "--busy-poll=50"]);
-    let (mut busy, mut idle) = (open(&cluster), open(&cluster));
+    let mut busy = open(&cluster);
+    let mut idle = open(&cluster);
     let end = std::thread::spawn(move || idle.reply().is_err());
     until("the idle connection is closed", SHORT, || {
         busy.write(0, &[1; 512]).expect("it is served");
@@ -95,7 +96,8 @@ fn up_at_the_start_is_repeated_after_a_lack_of_descriptors() {
 fn a_socket_of_systemd_is_served_and_outlasts_a_down() {
     let cluster = Cluster::new(Options::default());
     cluster.create_md();
-    let (daemon, socket) = (cluster.a.daemon_command(), cluster.scratch().join("passed"));
+    let daemon = cluster.a.daemon_command();
+    let socket = cluster.scratch().join("passed");
     let mut activator = tool("systemd-socket-activate");
     activator.args(["--fdname", RESOURCE, "--listen"]).arg(&socket).arg(daemon.get_program()).args(daemon.get_args());
     let mut child = spawn(activator.arg("--up"), &cluster.a.log());

@@ -69,7 +69,8 @@ fn a_volume_is_served_over_tcp() {
     cluster.a.daemon_arguments = vec!["--nbd-listen".into(), address.clone()];
     let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
-    let (sample, copy) = (sample_file(&cluster, 32), cluster.scratch().join("copy.img"));
+    let sample = sample_file(&cluster, 32);
+    let copy = cluster.scratch().join("copy.img");
     let uri = format!("nbd://{address}/{RESOURCE}");
     for (from, to) in [(sample.as_os_str(), OsStr::new(&uri)), (OsStr::new(&uri), copy.as_os_str())] {
         run(inside(&cluster.b.namespace, "nbdcopy").args(["--flush", "--allocated"]).args([from, to]));
@@ -107,7 +108,8 @@ fn requests_of_64_mib_are_served() {
 #[test]
 fn nbdcopy_brings_a_file_in_and_out() {
     let cluster = Cluster::with_primary(Options::default());
-    let (sample, copy) = (sample_file(&cluster, 32), cluster.scratch().join("copy.img"));
+    let sample = sample_file(&cluster, 32);
+    let copy = cluster.scratch().join("copy.img");
     nbdcopy(&sample.to_string_lossy(), &cluster.a.nbd_uri(0));
     nbdcopy(&cluster.a.nbd_uri(0), &copy.to_string_lossy());
     assert_eq!(first_difference(&sample, &copy, 32 << 20), None);
@@ -117,7 +119,8 @@ fn nbdcopy_brings_a_file_in_and_out() {
 #[test]
 fn qemu_img_converts_into_a_volume_and_compares() {
     let cluster = Cluster::with_primary(Options::default());
-    let (sample, uri) = (sample_file(&cluster, 32), cluster.a.nbd_uri(0));
+    let sample = sample_file(&cluster, 32);
+    let uri = cluster.a.nbd_uri(0);
     // qemu-img cannot create a volume, only fill it, so the image must have the same size.
     let file = fs::File::options().write(true).open(&sample).expect("the file is writable");
     file.set_len(cluster.a.status().volumes[0].size_sectors * 512).expect("it can grow");
@@ -136,7 +139,8 @@ fn qemu_io_gets_the_same_from_a_volume_and_from_a_file() {
     let mut lines = Vec::new();
     for _ in 0..150 {
         let unit = [512, 512, 1, 99][rng.below(4) as usize];
-        let (offset, length) = (rng.below(8 << 11) * unit, (rng.below(256) + 1) * unit);
+        let offset = rng.below(8 << 11) * unit;
+        let length = (rng.below(256) + 1) * unit;
         lines.push(match rng.below(8) {
             0 => format!("write -z {offset} {length}"),
             1 => format!("write -z -u {offset} {length}"),
@@ -241,7 +245,8 @@ fn a_bench_counts_the_time_that_its_last_answers_take() {
         ["bench", RESOURCE, "--load", "randwrite", "--block-bytes", "1048576", "--depth", "64", "--seconds", "1"];
     let printed = cluster.a.ok(&[&stderr[..], &["--json"]].concat());
     let report: serde_json::Value = serde_json::from_str(&printed).expect("it prints JSON");
-    let (seconds, write) = (report["seconds"].as_f64().expect("a number"), &report["kinds"]["write"]);
+    let seconds = report["seconds"].as_f64().expect("a number");
+    let write = &report["kinds"]["write"];
     assert!(seconds > 1.0, "64 MiB are in flight when the second is over: {report}");
     let written = cluster.a.status().volumes[0].written_kib;
     assert_eq!(

@@ -16,7 +16,8 @@ fn add_resource(node: &Node, name: &str, mib: u64) {
     make_sparse(&disk, mib << 20);
     let volume = format!("device minor {mib}; disk {}; meta-disk internal;", disk.display());
     let host = |name: &str, port: u64| format!("on {name} {{ address 127.0.0.1:{}; }}", port + mib);
-    let (hosts, others) = (host(node.name, 7000) + &host("absent", 7100), fs::read_to_string(node.config()).unwrap());
+    let hosts = host(node.name, 7000) + &host("absent", 7100);
+    let others = fs::read_to_string(node.config()).unwrap();
     fs::write(node.config(), format!("resource {name} {{ {volume} {hosts} }}\n{others}")).unwrap();
     node.ok(&["create-md", name]);
     node.ok(&["up", name]);
@@ -80,7 +81,9 @@ fn shared_port_serves_each_resource_by_name_and_has_no_default() {
     }
 
     // Both clients agree on structured replies and a metadata context before they open the export.
-    let (sample, copy, uri) = (sample_file(&cluster, 16), cluster.scratch().join("copy"), "nbd://127.0.0.1/data");
+    let sample = sample_file(&cluster, 16);
+    let copy = cluster.scratch().join("copy");
+    let uri = "nbd://127.0.0.1/data";
     run(inside(&node.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(uri));
     run(inside(&node.namespace, "qemu-img").args(["convert", "-f", "raw", uri]).arg(&copy));
     assert_eq!(first_difference(&sample, &copy, 16 << 20), None);

@@ -94,7 +94,8 @@ fn check_crash_during_resize(format: Format) {
         let writer = load(&cluster, rng.below(1 << 32), ledger);
         writer.wait_for(50);
         cluster.nodes().iter().for_each(|node| set_disk(node, 64 + 8 * round));
-        let (kills_primary, is_on_primary) = (rng.below(2) == 0, rng.below(2) == 0);
+        let kills_primary = rng.below(2) == 0;
+        let is_on_primary = rng.below(2) == 0;
         std::thread::scope(|scope| {
             let requester = if is_on_primary { &cluster.a } else { &cluster.b };
             let resize_thread = scope.spawn(|| requester.shimai(&["resize", RESOURCE]));

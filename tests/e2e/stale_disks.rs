@@ -51,7 +51,8 @@ fn a_restarted_node_without_its_disk_still_prevents_promotion_of_the_stale_one()
     cluster.a.wait("the client has left", LONG, |status| !status.volumes[0].open);
     cluster.a.ok(&["down", RESOURCE]);
     cluster.a.stop();
-    let (disk, hidden) = (cluster.a.disks[0].clone(), cluster.scratch().join("hidden"));
+    let disk = cluster.a.disks[0].clone();
+    let hidden = cluster.scratch().join("hidden");
     std::fs::rename(&disk, &hidden).expect("the disk is a file");
     cluster.a.start();
     // This fails without the disk, and leaves the resource up and not connected.

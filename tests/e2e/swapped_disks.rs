@@ -125,7 +125,8 @@ fn swapped_disks_without_labels_are_not_promoted_once_the_peer_is_unrelated() {
 #[test]
 fn a_disk_of_another_pair_with_the_same_resource_name_is_outdated() {
     let options = || Options { disk_mib: 8, formats: Format::BOTH_V08, ..Options::default() };
-    let (cluster, other) = (written_pair(options()), written_pair(options()));
+    let cluster = written_pair(options());
+    let other = written_pair(options());
     for node in [&cluster.a, &cluster.b, &other.b] {
         node.ok(&["down", RESOURCE]);
     }

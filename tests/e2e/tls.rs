@@ -35,7 +35,8 @@ impl Authority {
     /// Writes a certificate, its key and the CA certificate to `dir`. `side` is `server` or `client`, and `name` is
     /// also the serial number.
     pub(crate) fn issue(&self, dir: &Path, side: &str, name: &str, expiry_year: i32) {
-        let (mut parameters, key) = (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.serial_number = Some(name.as_bytes().to_vec().into());
         parameters.not_after = date_time_ymd(expiry_year, 1, 1);
@@ -46,7 +47,8 @@ impl Authority {
     }
 
     pub(crate) fn revocation_of(&self, name: &str) -> String {
-        let (serial_number, revocation_time) = (name.as_bytes().to_vec().into(), date_time_ymd(2020, 1, 1));
+        let serial_number = name.as_bytes().to_vec().into();
+        let revocation_time = date_time_ymd(2020, 1, 1);
         let list = CertificateRevocationListParams {
             this_update: revocation_time,
             next_update: date_time_ymd(VALID_UNTIL_YEAR, 1, 1),
@@ -118,9 +120,11 @@ impl TlsServer {
 #[test]
 fn libnbd_and_qemu_copy_through_tls() {
     let server = TlsServer::serving(&[]);
-    let (cluster, uri) = (&server.cluster, server.uri("db", RESOURCE));
+    let cluster = &server.cluster;
+    let uri = server.uri("db", RESOURCE);
     assert!(cluster.a.status().volumes[0].nbd.contains(&format!("nbds://{HOST}:10809/data")));
-    let (sample, copy) = (sample_file(cluster, 32), server.dir("copy.img"));
+    let sample = sample_file(cluster, 32);
+    let copy = server.dir("copy.img");
     run(inside(&cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(&uri));
     let credentials = format!("tls-creds-x509,id=tls,endpoint=client,dir={}", server.dir("web").display());
     let image = format!("driver=nbd,host={HOST},export={RESOURCE},tls-creds=tls");
@@ -256,11 +260,13 @@ fn sighup_closes_only_the_connection_of_a_revoked_client() {
 #[test]
 fn unusable_key_closes_only_the_tcp_port_until_it_is_replaced() {
     let server = TlsServer::prepared(&[]);
-    let (key, saved) = (server.dir("server/server-key.pem"), server.dir("saved.pem"));
+    let key = server.dir("server/server-key.pem");
+    let saved = server.dir("saved.pem");
     fs::rename(&key, &saved).unwrap();
     fs::copy(server.dir("db/client-key.pem"), &key).unwrap();
     let server = TlsServer { cluster: server.cluster.into_ready(), ..server };
-    let (node, uri) = (&server.cluster.a, server.uri("db", RESOURCE));
+    let node = &server.cluster.a;
+    let uri = server.uri("db", RESOURCE);
     node.ok(&["primary", RESOURCE]);
     assert!(node.ok(&["why"]).contains("--nbd-tls-certificates does not work"));
     assert!(server.opens(&node.nbd_uri(0)) && !server.opens(&uri) && !server.opens(&format!("nbd://{HOST}/data")));

@@ -10,7 +10,8 @@ use crate::support::{DeviceSpec, INCARNATION, LONG_TIMEOUT, Survivor, block_on, 
 fn a_node_is_powered_off_by_its_bmc_and_on_again() {
     let bmc = Bmc::start();
     let dir = tempfile::tempdir().unwrap();
-    let (port, secret) = (bmc.port(), format!("@{}", bmc.secret().display()));
+    let port = bmc.port();
+    let secret = format!("@{}", bmc.secret().display());
     // Use the legacy parameter names that many guides have.
     let parameters = [
         ("ipaddr", "127.0.0.1"),
@@ -50,7 +51,8 @@ fn the_next_level_has_its_turn_when_a_bmc_has_no_power() {
     let bmc = Bmc::start();
     let dir = tempfile::tempdir().unwrap();
     let silent_socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (port, silent) = (bmc.port(), silent_socket.local_addr().unwrap().port().to_string());
+    let port = bmc.port();
+    let silent = silent_socket.local_addr().unwrap().port().to_string();
     let common = [("ip", "127.0.0.1"), ("username", USER), ("password", PASSWORD), ("lanplus", "1"), ("cipher", "3")];
     let [first, second] =
         [&silent, &port].map(|port| [&common[..], &[("ipport", port.as_str()), ("pcmk_off_timeout", "8")]].concat());

@@ -115,7 +115,8 @@ fn each_kind_of_file_becomes_commands_that_load() {
 
 #[test]
 fn the_resource_that_is_written_is_the_one_that_was_read() {
-    let (dir, given) = (tempfile::tempdir().unwrap(), format!("{GUIDES}/data.res"));
+    let dir = tempfile::tempdir().unwrap();
+    let given = format!("{GUIDES}/data.res");
     let shimai = |args: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_shimai")).current_dir(&dir).args(args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -168,7 +169,8 @@ fn pcs_commands_get_the_provider_and_timeouts_of_the_installed_agent() {
     use std::os::unix::fs::PermissionsExt;
 
     let root = tempfile::tempdir().unwrap();
-    let (provider, input) = (root.path().join("resource.d/site"), root.path().join("input"));
+    let provider = root.path().join("resource.d/site");
+    let input = root.path().join("input");
     fs::create_dir_all(&provider).unwrap();
     let metadata = "<resource-agent name='db'><actions><action name='stop' timeout='7min'/></actions></resource-agent>";
     fs::write(provider.join("db"), format!("#!/bin/sh\necho \"{metadata}\"\n")).unwrap();

@@ -164,7 +164,9 @@ fn every_bitmap_is_written_as_it_was_read_and_has_the_bits_it_should() {
 
 fn set_ranges(bitmap_words: &[u64]) -> String {
     let set = |bit: usize| bitmap_words[bit / 64] >> (bit % 64) & 1 == 1;
-    let (mut ranges, mut bit, bits) = (Vec::new(), 0, bitmap_words.len() * 64);
+    let mut ranges = Vec::new();
+    let mut bit = 0;
+    let bits = bitmap_words.len() * 64;
     while bit < bits {
         let end = (bit..bits).find(|&bit| !set(bit)).unwrap_or(bits);
         if end > bit {
@@ -231,7 +233,8 @@ fn texts_written_by_hand_give_the_images_restored_from_them() {
         ("in09members.txt", "16-v09-members-3peers"),
         ("in09node.txt", "19-v09-two-nodes-plausible"),
     ] {
-        let (image, parsed) = (image(made), dump::parse(&text(name).expect("the dump file exists")));
+        let image = image(made);
+        let parsed = dump::parse(&text(name).expect("the dump file exists"));
         let parsed = parsed.unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(parsed.superblock_for(&image.layout), image.superblock, "{name}");
         let bytes = image.bitmap_bytes();
@@ -249,8 +252,10 @@ fn apply_al_on_crashed_images_matches_drbdmeta() {
         ("17-v09-crashed-primary-3peers", Verdict::Marked, 0),
         ("18-v09-striped-al-2peers", Verdict::Marked, 0),
     ] {
-        let (before, after) = (image(&format!("{name}-before")), image(&format!("{name}-after")));
-        let (mut superblock, mut bitmap_words) = (before.superblock.clone(), before.bitmap_words());
+        let before = image(&format!("{name}-before"));
+        let after = image(&format!("{name}-after"));
+        let mut superblock = before.superblock.clone();
+        let mut bitmap_words = before.bitmap_words();
         let applied = apply_al(&mut superblock, &before.layout, &before.ring(), &mut bitmap_words, Unusable::Refuse);
         let applied = applied.expect("a usable log");
         assert_eq!((applied.verdict, applied.corrupt_blocks, applied.log_is_dirty), (verdict, corrupt, true), "{name}");
@@ -299,7 +304,8 @@ fn packed(place: &MetadataLocation, image: &Image) -> Vec<u8> {
 
 #[test]
 fn v08_becomes_v09_as_the_tool_converts_it() {
-    let (before, after) = (image("02-v08-fields"), image("21-v09-converted-from-v08"));
+    let before = image("02-v08-fields");
+    let after = image("21-v09-converted-from-v08");
     let (_directory, place) = unpacked(&before);
     let new = NewMetadata { force: true, ..NewMetadata::plain(Format::V09, 1) };
     let error = offline::create_md(&place, &NewMetadata { force: false, ..new }).expect_err("metadata already exists");
@@ -348,7 +354,8 @@ fn a_clean_disk_with_an_unusable_log_is_refused() {
 /// A Primary's activity log is applied even if the clean flag is set.
 #[test]
 fn the_log_of_a_disk_that_is_called_clean_is_applied() {
-    let (mut before, after) = (image("03-v08-crashed-primary-before"), image("03-v08-crashed-primary-after"));
+    let mut before = image("03-v08-crashed-primary-before");
+    let after = image("03-v08-crashed-primary-after");
     let mut superblock = before.superblock.clone();
     superblock.set_clean(true);
     let at = (before.layout.superblock - before.row.blob_device_offset) as usize;

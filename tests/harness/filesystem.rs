@@ -30,7 +30,8 @@ pub(crate) struct Disk {
 impl Disk {
     /// Attaches the node's volume 0 as a loop device.
     pub(crate) fn attach(node: &Node) -> Self {
-        let (file, mount) = (node.dir.join("volume"), node.dir.join("mount"));
+        let file = node.dir.join("volume");
+        let mount = node.dir.join("mount");
         fs::write(&file, "").expect("the directory is writable");
         fs::create_dir_all(&mount).expect("the directory is writable");
         let mut command = tool("nbdfuse");
@@ -106,7 +107,8 @@ pub(crate) struct Postgres {
 impl Postgres {
     /// Runs `initdb` under a mount point.
     pub(crate) fn create(mount: &Path) {
-        let (data, user) = (data(mount), postgres());
+        let data = data(mount);
+        let user = postgres();
         fs::create_dir(&data).expect("the file system is fresh");
         chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw())).expect("we are root");
         run(as_postgres("initdb").args(["--data-checksums", "--auth=trust", "--encoding=UTF8", "-D"]).arg(data));

@@ -132,7 +132,8 @@ impl Load {
     pub(crate) fn start(socket: &Path, export: &str, blocks: Vec<u64>, seed: u64, ledger: Ledger) -> Self {
         assert!(blocks.len() > DEPTH, "fewer blocks than writes in flight");
         let nbd = Nbd::open(socket, export).unwrap_or_else(|error| panic!("the export cannot be opened: {error}"));
-        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicU64::new(0));
         let mut writer = Writer {
             nbd,
             rng: Rng::new(seed),

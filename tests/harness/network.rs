@@ -24,7 +24,8 @@ impl Network {
     pub(crate) fn new() -> Self {
         static SWEPT: Once = Once::new();
         SWEPT.call_once(|| sweep(PREFIX));
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let process = std::process::id();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Self { namespaces: ["a", "b"].map(|side| format!("{PREFIX}{process}-{number}-{side}")) };
         let [a, b] = &network.namespaces;
         ip(&["netns", "add", a]);

@@ -62,7 +62,8 @@ impl Node {
         for below in ["run", "state"] {
             fs::create_dir_all(dir.join(below)).expect("the directory is writable");
         }
-        let (daemon_arguments, environment) = (Vec::new(), Vec::new());
+        let daemon_arguments = Vec::new();
+        let environment = Vec::new();
         Self { name, namespace, dir, disks, metadata, daemon_arguments, environment, daemon: None, successor: None }
     }
 
@@ -155,7 +156,8 @@ impl Node {
         let locker = |node: &Self| {
             fs::read_to_string(node.run_dir().join("shimaid.lock")).ok()?.trim().parse().ok().map(Pid::from_raw)
         };
-        let (before, result) = (locker(self), self.shimai(&["replace-daemon"]));
+        let before = locker(self);
+        let result = self.shimai(&["replace-daemon"]);
         self.successor = locker(self).filter(|after| Some(*after) != before).or(self.successor);
         assert!(result.out.contains("has taken over") && locker(self) != before, "{}{}", result.out, result.err);
     }

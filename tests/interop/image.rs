@@ -199,7 +199,8 @@ impl Image {
 
 /// Packs a program as `/usr/sbin/NAME` into its own archive, with its libraries.
 fn pack_program(architecture: Architecture, dir: &Path, program: &Path, name: &str) -> PathBuf {
-    let (tree, archive) = (dir.join(name), dir.join(name).with_extension("img"));
+    let tree = dir.join(name);
+    let archive = dir.join(name).with_extension("img");
     let libraries = architecture.libraries_of(program).into_iter().map(|path| (architecture.file(&path), path));
     for (from, to) in libraries.chain([(program.to_owned(), format!("/usr/sbin/{name}"))]) {
         let to = tree.join(to.trim_start_matches('/'));

@@ -97,7 +97,8 @@ impl Machine {
         dir: &Path,
         attachment: Place,
     ) -> Self {
-        let (socket, console) = (dir.join("agent.sock"), dir.join("console"));
+        let socket = dir.join("agent.sock");
+        let console = dir.join("console");
         // Remove the files of the previous boot.
         let _ = (fs::remove_file(&socket), fs::remove_file(&console), fs::remove_file(dir.join(MONITOR)));
         let mut command = inside(&attachment.namespace, "sh");

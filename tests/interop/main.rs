@@ -76,7 +76,9 @@ fn run_rows<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
     let image = LazyLock::new(|| Arc::new(Image::build()));
     std::thread::scope(|scope| {
         for number in 0..labs {
-            let (queue, results, image) = (&queue, &results, &image);
+            let queue = &queue;
+            let results = &results;
+            let image = &image;
             scope.spawn(move || {
                 // Only the first lab has a second VM, for the rows that need one.
                 let has_second_vm = number == 0;

@@ -105,7 +105,8 @@ impl<'a> Member<'a> {
     fn up(&self) {
         match &self.kind {
             Kind::Kernel(machine) => {
-                let (kib, seek) = (DISK_BYTES / 1024, DISK_BYTES / END_BYTES - 1);
+                let kib = DISK_BYTES / 1024;
+                let seek = DISK_BYTES / END_BYTES - 1;
                 let copy = format!("dd if=/run/end of=/dev/ram$n bs={END_BYTES} seek={seek} 2> /dev/null || exit 1");
                 machine.sh(&format!(
                     "rm -f /run/helper.*; rmmod brd 2> /dev/null; modprobe brd rd_nr={} rd_size={kib} || exit 1

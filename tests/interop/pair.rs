@@ -321,7 +321,8 @@ impl<'a> Pair<'a> {
     /// Waits until `holds` accepts both states. shimai's is passed as `CONNECTION ROLE DISK/PEER-DISK`.
     pub(crate) fn wait(&self, what: &str, holds: impl Fn(&str, &KernelState) -> bool) {
         until(what, LONG, || {
-            let (ours, theirs) = (self.shimai_state(), self.kernel_state());
+            let ours = self.shimai_state();
+            let theirs = self.kernel_state();
             if holds(&ours, &theirs) { Ok(()) } else { Err(format!("alpha {ours}; bravo {}", theirs.text)) }
         });
     }
@@ -330,7 +331,8 @@ impl<'a> Pair<'a> {
     pub(crate) fn shimai_state(&self) -> String {
         match self.shimai.try_status() {
             Ok(status) => {
-                let (volume, peer) = (&status.volumes[0], &status.peers[0]);
+                let volume = &status.volumes[0];
+                let peer = &status.peers[0];
                 let connection = peer.volumes.first().map_or(peer.connection, |it| it.replication.max(peer.connection));
                 let peer_disk = peer.volumes.first().map(|it| it.peer_disk.to_string()).unwrap_or_default();
                 format!("{connection} {} {}/{peer_disk}", status.role, volume.disk)
@@ -436,7 +438,8 @@ impl<'a> Pair<'a> {
         match side {
             Side::Shimai => self.export().read(offset, length as u32).expect("it is Primary").to_vec(),
             Side::Kernel => {
-                let (blocks, skip) = (length / 512, offset / 512);
+                let blocks = length / 512;
+                let skip = offset / 512;
                 let args = format!("if={DEVICE} bs=512 skip={skip} count={blocks} iflag=direct");
                 self.kernel().bytes_of(&format!("dd {args} 2> /dev/null"))
             }

@@ -116,7 +116,8 @@ impl Disk {
         let pages = self.pages.keys().chain(other.pages.keys()).filter(|page| **page * PAGE < end);
         let differ = |page: u64| {
             let bytes = PAGE.min(end - page * PAGE);
-            let (ours, theirs) = (self.get(page * PAGE, bytes), other.get(page * PAGE, bytes));
+            let ours = self.get(page * PAGE, bytes);
+            let theirs = other.get(page * PAGE, bytes);
             ours.iter().zip(&theirs).position(|(our, their)| our != their).map(|at| page * PAGE + at as u64)
         };
         pages.copied().filter_map(differ).min()

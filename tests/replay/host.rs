@@ -202,7 +202,8 @@ impl Host {
     /// has unique data.
     pub fn request(&mut self, block: u64, what: u8) {
         let range = SectorRange { start: Sector(block * 8), sectors: 8 };
-        let (start, fua) = (range.start, what & 8 != 0);
+        let start = range.start;
+        let fua = what & 8 != 0;
         self.next_id += 1;
         let kind = match what % 8 {
             0 => RequestKind::Read(range),

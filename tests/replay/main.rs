@@ -137,7 +137,8 @@ fn replay(seed: u64) {
     }
     let mut links = [None; 2];
     let mut late: Vec<(u64, CapturedPacket)> = Vec::new();
-    let (mut at, mut repeats) = (0, 0);
+    let mut at = 0;
+    let mut repeats = 0;
     while at < recording.packets.len() {
         let captured = &recording.packets[at];
         at += 1;

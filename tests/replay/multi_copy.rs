@@ -87,7 +87,8 @@ fn peer_of(node: usize, index: usize) -> usize {
 }
 
 fn start_host(view: &GrantView, node: usize, is_blank: bool) -> Host {
-    let (pair, id) = (settings(0, 1), |node: usize| NodeId::new(node as u8).expect("the node id is small"));
+    let pair = settings(0, 1);
+    let id = |node: usize| NodeId::new(node as u8).expect("the node id is small");
     let peer = |peer: usize| {
         let is_local = view.set.site_of(NAMES[node]) == view.set.site_of(NAMES[peer]);
         PeerSettings {
@@ -144,7 +145,8 @@ impl Trio {
 
     fn run_step(&mut self, Step { which, bytes }: &Step) {
         let number = |at: usize| usize::from(bytes.get(at).copied().unwrap_or(0));
-        let (first, rest) = (number(0), |from: usize| bytes.slice(from.min(bytes.len())..));
+        let first = number(0);
+        let rest = |from: usize| bytes.slice(from.min(bytes.len())..);
         let node = first % NAMES.len();
         match which {
             0 => (0..first).for_each(|_| self.deliver()),
@@ -189,7 +191,8 @@ impl Trio {
     }
 
     fn command(&mut self, node: usize, number: usize) {
-        let (host, volume) = (&mut self.hosts[node], 0);
+        let host = &mut self.hosts[node];
+        let volume = 0;
         let command = match number % 10 {
             0 => Command::Verify { volume, start: None, stop: None },
             1 => {
@@ -225,7 +228,8 @@ impl Trio {
         (0..NAMES.len()).for_each(|node| self.send_view(node));
         let host = &mut self.hosts[node];
         host.command(Command::Primary { force: false });
-        let (tenure, lease_end) = (self.view.epoch, host.now + Duration::from_secs(3600));
+        let tenure = self.view.epoch;
+        let lease_end = host.now + Duration::from_secs(3600);
         host.handle(Event::Permitted(Some(Grant { tenure, lease_end, counts_own: true, counted_peers: 0 })));
     }
 
@@ -245,7 +249,8 @@ impl Trio {
 
     /// Sends a piece on a link, if that has the stream.
     fn inject(&mut self, link: usize, piece: Bytes) {
-        let (from, is_meta) = (link % 3, link / 6 % 2 == 1);
+        let from = link % 3;
+        let is_meta = link / 6 % 2 == 1;
         let to = peer_of(from, link / 3 % 2);
         let Some(data) = self.data_sockets.get(&(from, to)) else { return };
         let is_stream = |(end, other): &(&End, &End)| {

@@ -84,7 +84,8 @@ fn multi_copy_script_without_tampering_replicates_through_a_failover() {
 fn multi_copy_replicas_survive_tampered_streams() {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("the variable is a number"));
     let seeds = variable("SHIMAI_REPLAY_SEED").map_or(1..=variable("SHIMAI_REPLAY_RUNS").unwrap_or(RUNS), |it| it..=it);
-    let (mut refusals, mut failed) = (0, Vec::new());
+    let mut refusals = 0;
+    let mut failed = Vec::new();
     for seed in seeds.clone() {
         let mut rng = Rng::new(seed);
         let script = (0..120).flat_map(|_| random_step(&mut rng));

@@ -168,7 +168,8 @@ impl Recording {
     /// Returns settings that are compatible with the captured node.
     pub(crate) fn settings(&self) -> Settings {
         let mut settings = settings(0, self.uuids.len() as u16);
-        let (peer, common) = (&mut settings.peers[0], &self.protocol);
+        let peer = &mut settings.peers[0];
+        let common = &self.protocol;
         peer.protocol = common.protocol;
         peer.after_split_brain = [common.after_sb_0pri, common.after_sb_1pri, common.after_sb_2pri];
         peer.allow_two_primaries = common.allow_two_primaries;

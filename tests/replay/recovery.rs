@@ -111,7 +111,8 @@ impl Pair {
             let superblock =
                 superblock.unwrap_or_else(|| panic!("no disk: {:?}", host.command_results.iter().next_back()));
             is_blank |= superblock.generations.current.is_just_created();
-            let (current, size) = (superblock.generations.current, superblock.effective_size_sectors);
+            let current = superblock.generations.current;
+            let size = superblock.effective_size_sectors;
             let metadata = Disk::formatted(host.disks[volume].bytes(), |superblock, _| {
                 superblock.generations.current = current;
                 superblock.generations.bitmap[0] = GenerationId::NONE;
@@ -240,7 +241,8 @@ impl Pair {
         assert_eq!(self.peer.resource.role(), Role::Secondary);
         for volume in 0..self.volumes {
             let sectors = fixture.host.resource.device_sectors(volume);
-            let (ours, theirs) = (&fixture.host.disks[volume], &self.peer.disks[volume]);
+            let ours = &fixture.host.disks[volume];
+            let theirs = &self.peer.disks[volume];
             let difference = ours.first_difference(theirs, sectors * SECTOR_BYTES);
             assert_eq!(difference, None, "volume {volume} differs");
             for sector in fixture.oracle.sectors(volume).filter(|sector| *sector < sectors) {

@@ -52,7 +52,8 @@ pub(crate) struct End {
 
 impl Fixture {
     pub(crate) fn new(host: Host) -> Self {
-        let (oracle, ends) = (Oracle::default(), [None, None]);
+        let oracle = Oracle::default();
+        let ends = [None, None];
         Self {
             host,
             oracle,
@@ -80,7 +81,8 @@ impl Fixture {
             self.oracle.new_link();
         }
         let socket = self.host.accept();
-        let (sent_reader, received_reader) = (PacketReader::new(stream), PacketReader::new(stream));
+        let sent_reader = PacketReader::new(stream);
+        let received_reader = PacketReader::new(stream);
         let is_past_features = stream == Stream::Meta;
         self.ends[stream as usize] =
             Some(End { socket, sent_reader, received_reader, is_past_features, has_sent_initial: false });
@@ -120,7 +122,8 @@ impl Fixture {
             return;
         }
         end.sent_reader.push(bytes.clone());
-        let (mut agreed, mut packets) = (None, Vec::new());
+        let mut agreed = None;
+        let mut packets = Vec::new();
         while let Ok(Some((volume, packet))) = end.sent_reader.next() {
             match &packet {
                 Packet::InitialMeta => {

@@ -79,7 +79,9 @@ fn run_round(
     result: &mut ClusterResult,
 ) -> Result<Option<String>, String> {
     let file = |name: &str| dir.join(format!("{round}-{name}.xml"));
-    let (plain, input, output) = (file("plain"), file("input"), file("output"));
+    let plain = file("plain");
+    let input = file("input");
+    let output = file("output");
     let events = if round == 0 { cluster.initial_events() } else { cluster.apply_random_changes() };
     write(&plain, &cluster.cib(status, round == 0))?;
     oracle::inject(&plain, &events, &input)?;

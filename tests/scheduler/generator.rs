@@ -331,7 +331,8 @@ impl RandomCluster {
         let id = format!("k{}", self.constraints.len());
         let one = self.random.below(self.services.len());
         let other = self.random.below(self.services.len());
-        let (first, then) = (self.name_in(one), self.name_in(other));
+        let first = self.name_in(one);
+        let then = self.name_in(other);
         let mut kinds: Vec<Feature> = self.features.clone();
         kinds.retain(|feature| {
             matches!(

@@ -35,7 +35,8 @@ struct Line<'a> {
 }
 
 fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
-    let (mut node, mut service) = ("", "");
+    let mut node = "";
+    let mut service = "";
     text.lines().map(move |text| {
         if text.contains("<node_state ") {
             node = attribute(text, "id").unwrap_or_default();

@@ -48,7 +48,9 @@ fn plans_are_those_of_pacemaker() {
     let next = AtomicU64::new(first);
     let workers = thread::available_parallelism().map_or(1, usize::from);
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let (mut equal, mut ended_early, mut differences) = (0, 0, Vec::new());
+    let mut equal = 0;
+    let mut ended_early = 0;
+    let mut differences = Vec::new();
     thread::scope(|scope| {
         let work = || {
             let mut results = Vec::new();

@@ -61,7 +61,8 @@ fn first_difference(lines: &[String], file: &Path) -> Option<String> {
 
 /// Returns the line range of each XML element.
 fn elements(lines: &[String]) -> Vec<Range<usize>> {
-    let (mut found, mut open) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut open = Vec::new();
     for (place, line) in lines.iter().enumerate() {
         let line = line.trim();
         if line.starts_with("</") {

@@ -74,7 +74,8 @@ impl Simulation {
         }
         for volume in 0..self.volumes() {
             for id in self.checkpoints_of(node, volume) {
-                let (host, (creator, images)) = (&self.nodes[node], &self.checkpoints.images[&id]);
+                let host = &self.nodes[node];
+                let (creator, images) = &self.checkpoints.images[&id];
                 let changes =
                     &host.process.as_ref().expect("a node with checkpoints is running").resource.checkpoints(volume)
                         [&id];

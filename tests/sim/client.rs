@@ -171,7 +171,9 @@ impl Simulation {
 
     fn submit_random(&mut self, node: usize, volume: usize) {
         let load = &self.profile.load;
-        let (read, flush, trim) = (load.read, load.flush, load.trim);
+        let read = load.read;
+        let flush = load.flush;
+        let trim = load.trim;
         let usable = self.layouts[volume].usable_sectors;
         let rng = &mut self.rng.client;
         let sectors = rng.within(1, load.sectors_max);
@@ -363,7 +365,8 @@ impl Simulation {
 
     /// True if a write without a reply overlaps `block`.
     pub(crate) fn is_being_written(&self, volume: usize, block: u64) -> bool {
-        let (from, to) = (block * 8, block * 8 + 8);
+        let from = block * 8;
+        let to = block * 8 + 8;
         self.client.outstanding.values().any(|request| match request.expectation {
             Expectation::Write { id, .. } if request.volume == volume => {
                 self.oracle.record(id).is_some_and(|record| record.span.0 < to && from < record.span.1)

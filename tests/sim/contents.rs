@@ -113,7 +113,8 @@ impl Contents {
         }
         let mut result = ReadBuffer::new((sectors * SECTOR) as usize);
         for (&first, bytes) in self.runs.range(self.first_run(start)..end) {
-            let (from, to) = (first.max(start), (first + sectors_of(bytes)).min(end));
+            let from = first.max(start);
+            let to = (first + sectors_of(bytes)).min(end);
             if from < to {
                 let part = slice(bytes, from - first, to - first);
                 result.put(((from - start) * SECTOR) as usize, &part);
@@ -134,7 +135,8 @@ impl Contents {
         blocks: Range<u64>,
         counts: &mut impl FnMut(u64) -> bool,
     ) -> Option<u64> {
-        let (start, end) = (blocks.start * BLOCK, blocks.end * BLOCK);
+        let start = blocks.start * BLOCK;
+        let end = blocks.end * BLOCK;
         let is_same = match [self, other].map(|contents| contents.range_contents(start, end)) {
             [RangeContents::Bytes(here), RangeContents::Bytes(there)] => is_equal(here, there),
             [RangeContents::Zeroes, RangeContents::Zeroes] => true,
@@ -177,9 +179,11 @@ impl Contents {
         borders.sort_unstable();
         borders.dedup();
         let mut blocks = BTreeSet::new();
-        let (mut here, mut there) = (self.cursor(0), other.cursor(0));
+        let mut here = self.cursor(0);
+        let mut there = other.cursor(0);
         for pair in borders.windows(2) {
-            let (from, to) = (pair[0], pair[1]);
+            let from = pair[0];
+            let to = pair[1];
             differing_sectors(here.bytes(from, to), there.bytes(from, to), from, to, &mut |sector| {
                 blocks.insert(sector / BLOCK);
             });
@@ -308,14 +312,16 @@ mod tests {
             let mut plain = [vec![0u8; 64 * 512], vec![0u8; 64 * 512]];
             for _ in 0..40 {
                 let which = rng.below(2) as usize;
-                let (start, sectors) = (rng.below(56), rng.within(1, 8));
+                let start = rng.below(56);
+                let sectors = rng.within(1, 8);
                 let value = if rng.chance(300) { 0 } else { rng.within(1, 3) as u8 };
                 let range = (start * 512) as usize..((start + sectors) * 512) as usize;
                 plain[which][range].fill(value);
                 contents[which].write(start, &Bytes::from(vec![value; (sectors * 512) as usize]));
             }
             for which in 0..2 {
-                let (start, sectors) = (rng.below(32), rng.within(1, 32));
+                let start = rng.below(32);
+                let sectors = rng.within(1, 32);
                 let range = (start * 512) as usize..((start + sectors) * 512) as usize;
                 assert_eq!(contents[which].read(start, sectors), plain[which][range]);
             }
@@ -327,7 +333,8 @@ mod tests {
                 .map(|s| s / BLOCK)
                 .collect();
             assert_eq!(contents[0].differing_blocks(&contents[1], 64), expected);
-            let (first, last) = (rng.below(8), rng.within(1, 8));
+            let first = rng.below(8);
+            let last = rng.within(1, 8);
             let odd = &mut |block: u64| block % 2 == 1;
             let found = contents[0].differs(&contents[1], first..first.max(last), odd);
             assert_eq!(found, expected.range(first..first.max(last)).copied().find(|&block| odd(block)));

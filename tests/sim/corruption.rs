@@ -54,7 +54,8 @@ impl Simulation {
     /// If a misdirected write is due, sends this write to another location and leaves its target unchanged.
     pub(crate) fn misdirect(&mut self, node: usize, volume: usize, operation: &mut DiskOperation) {
         let DiskOperation::Write { offset, payload, .. } = operation else { return };
-        let (start, sectors) = (*offset / SECTOR, payload.len() as u64 / SECTOR);
+        let start = *offset / SECTOR;
+        let sectors = payload.len() as u64 / SECTOR;
         let has_room = self.oracle.corrupted[volume].len() < CORRUPTED_MAX && sectors <= 2 * BLOCK;
         let is_checked = start + sectors <= self.layouts[volume].usable_sectors;
         if !has_room || !is_checked || !std::mem::take(&mut self.nodes[node].misdirects_next) {
@@ -134,7 +135,8 @@ impl Simulation {
                 self.count("repairs during faults");
                 self.request_repair(volume);
             } else {
-                let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
+                let start = Some(block * BLOCK);
+                let stop = Some((block + 1) * BLOCK);
                 self.command((block % 2) as usize, Command::Verify { volume, start, stop });
             }
         }
@@ -144,7 +146,9 @@ impl Simulation {
     /// safe.
     fn request_repair(&mut self, volume: usize) {
         let rng = &mut self.rng.operator;
-        let (node, from_peer, keeps_undo) = (usize::from(rng.coin()), rng.coin(), rng.coin());
+        let node = usize::from(rng.coin());
+        let from_peer = rng.coin();
+        let keeps_undo = rng.coin();
         self.count("repairs");
         self.request_difference(node, volume, DifferenceRequest::Repair { from_peer, keeps_undo });
     }
@@ -153,8 +157,10 @@ impl Simulation {
         let is_marked = |sim: &Self, node: usize| {
             sim.nodes[node].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block))
         };
-        let (before, differs) = ([0, 1].map(|node| is_marked(self, node)), self.differs_in(volume, block));
-        let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
+        let before = [0, 1].map(|node| is_marked(self, node));
+        let differs = self.differs_in(volume, block);
+        let start = Some(block * BLOCK);
+        let stop = Some((block + 1) * BLOCK);
         self.command((block % 2) as usize, Command::Verify { volume, start, stop });
         self.wait("the verify", Self::is_recovered);
         self.count(if differs { "differences found by a verify" } else { "corrupted blocks that are equal" });

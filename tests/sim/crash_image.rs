@@ -84,7 +84,8 @@ thread_local! {
 
 /// Decodes the superblock in `contents`.
 pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Result<Rc<Superblock>, String> {
-    let (block, device) = (contents.read(layout.superblock / SECTOR, 8), (layout.placement, bytes));
+    let block = contents.read(layout.superblock / SECTOR, 8);
+    let device = (layout.placement, bytes);
     DECODED.with_borrow_mut(|decoded| {
         if let Some(known) = decoded.iter().find(|it| it.block.as_ptr() == block.as_ptr() && it.device == device) {
             return Ok(Rc::clone(&known.superblock));
@@ -282,7 +283,10 @@ mod tests {
 
     #[test]
     fn simulator_generation_rules_match_the_reference_cases() {
-        let (a, b, c, d) = (0x10, 0x20, 0x30, 0x40);
+        let a = 0x10;
+        let b = 0x20;
+        let c = 0x30;
+        let d = 0x40;
         let sync = b + GenerationId::SYNC_OFFSET;
         let cases = [
             (side(4, 0, [0; 2], false), side(4, 0, [0; 2], false), ResyncDecision::NoSync),

@@ -117,7 +117,8 @@ impl Simulation {
     /// Does what the engine and the daemon do after each event: stores the record, and makes, takes over or fails the device.
     pub(crate) fn update_device(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_mut().filter(|_| self.profile.has_devices) else { return };
-        let (resource, host) = (&mut process.resource, &mut self.devices[node]);
+        let resource = &mut process.resource;
+        let host = &mut self.devices[node];
         if resource.take_resume_record_change() {
             host.record = resource.resume_record().cloned();
         }

@@ -433,7 +433,9 @@ impl Disk {
         if self.cache.is_empty() && self.is_idle() {
             return (Cow::Borrowed(&self.stable), 0);
         }
-        let (stable, cache, in_flight) = (self.stable.clone(), self.cache.clone(), self.in_flight.clone());
+        let stable = self.stable.clone();
+        let cache = self.cache.clone();
+        let in_flight = self.in_flight.clone();
         let mut fork = Self { stable, cache, in_flight, ..Self::default() };
         fork.make_stable(proven);
         let other_stable_up_to = fork.lose_cache(rng).other_stable_up_to;
@@ -443,7 +445,8 @@ impl Disk {
     fn lose_cache(&mut self, rng: &mut Rng) -> PowerLoss {
         let keep = *rng.pick(&[0, 0, 100, 500, 900, 1000]);
         let mut survivors: Vec<(Change, WriteOutcome)> = Vec::new();
-        let (mut proven, mut other_stable_up_to) = (0, 0);
+        let mut proven = 0;
+        let mut other_stable_up_to = 0;
         for pending in std::mem::take(&mut self.in_flight).into_values() {
             let Some(change) = pending.change() else { continue };
             let outcome = Self::outcome(keep, rng);
@@ -510,7 +513,8 @@ mod tests {
 
     #[test]
     fn flushed_and_forced_writes_survive_and_others_sometimes_do_not() {
-        let (mut lost, mut torn) = (0, 0);
+        let mut lost = 0;
+        let mut torn = 0;
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut disk = Disk::new(1 << 20);

@@ -180,7 +180,8 @@ impl Simulation {
             let data = if self.profile.external.is_some() { host.disks[volume].fork(proves, rng).0 } else { metadata };
             Ok((forked, data))
         });
-        let ((a, a_data), (b, b_data)) = (a?, b?);
+        let (a, a_data) = a?;
+        let (b, b_data) = b?;
         if a.is_fresh() || b.is_fresh() { Ok(()) } else { self.check_fork(volume, [&a, &b], [&a_data, &b_data]) }
     }
 
@@ -288,7 +289,8 @@ impl Simulation {
                     self.fail("G5", format!("{} has {:?} dirty blocks at the end", name(node), facts.dirty));
                 }
                 if facts.pinned != 0 || facts.requests != 0 {
-                    let (pinned, requests) = (facts.pinned, facts.requests);
+                    let pinned = facts.pinned;
+                    let requests = facts.requests;
                     let text = format!("{}: {pinned} extents pinned, {requests} requests at the end", name(node));
                     self.fail("L1", text);
                 }

@@ -95,8 +95,8 @@ impl Simulation {
             Fault::Reckless => self.operator.plan(Plan::PromoteAnyone),
             Fault::Disconnect => self.disconnect_temporarily(node),
             Fault::Detach => {
-                let (volume, force) =
-                    (self.rng.fault.below(self.volumes() as u64) as usize, self.rng.fault.chance(200));
+                let volume = self.rng.fault.below(self.volumes() as u64) as usize;
+                let force = self.rng.fault.chance(200);
                 self.command(node, Command::Detach { volume, force });
             }
             Fault::Invalidate => self.operator.plan(Plan::Invalidate),

@@ -204,7 +204,8 @@ impl Simulation {
         let host = &self.nodes[node];
         let is_held = host.process.as_ref().is_some_and(|process| process.holds[volume]);
         if host.incarnation == incarnation && is_held {
-            let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
+            let data_bytes = host.disks[volume].bytes;
+            let metadata_bytes = host.metadata(&self.profile, volume).bytes;
             self.deliver(node, Event::Measured { volume, data_bytes, metadata_bytes });
         }
     }

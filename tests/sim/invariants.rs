@@ -169,7 +169,8 @@ fn update_words(known: &mut Vec<u64>, new: &[u64], cleared: &mut Vec<Range<u64>>
 
 impl Simulation {
     pub(crate) fn check_reply(&mut self, request: u64, outstanding: &Outstanding, parts: &[Bytes]) {
-        let (node, volume) = (outstanding.node, outstanding.volume);
+        let node = outstanding.node;
+        let volume = outstanding.volume;
         let Some(facts) = self.facts(node, volume) else { return };
         match &outstanding.expectation {
             Expectation::Read { span, legal } => self.check_read(request, outstanding, facts, *span, legal, parts),
@@ -183,7 +184,8 @@ impl Simulation {
     }
 
     fn check_write(&mut self, outstanding: &Outstanding, facts: VolumeState, id: u64, fua: bool) {
-        let (node, volume) = (outstanding.node, outstanding.volume);
+        let node = outstanding.node;
+        let volume = outstanding.volume;
         // In a split brain, data on the other Primary is no evidence of this write.
         let is_split = self.profile.promotes_both
             && self.invariants.last[volume][node].is_some_and(|last| !last.is_connected())
@@ -283,7 +285,8 @@ impl Simulation {
         if self.excuse_no_flushes() || self.excuse_forced_inconsistent() {
             return;
         }
-        let (node, volume) = (outstanding.node, outstanding.volume);
+        let node = outstanding.node;
+        let volume = outstanding.volume;
         let due: Vec<(u64, u64)> = self.invariants.unflushed[volume][node]
             .iter()
             .filter(|&(_, &id)| {
@@ -367,7 +370,8 @@ impl Simulation {
         if self.excuse_forced_inconsistent() {
             return;
         }
-        let (node, volume) = (outstanding.node, outstanding.volume);
+        let node = outstanding.node;
+        let volume = outstanding.volume;
         self.oracle.order += 1;
         self.reset_history_if_split(volume);
         // The other node has continued alone, and this one has not noticed yet.
@@ -411,7 +415,8 @@ impl Simulation {
     }
 
     pub(crate) fn check_error_reply(&mut self, outstanding: &Outstanding, error: RequestError) {
-        let (node, volume) = (outstanding.node, outstanding.volume);
+        let node = outstanding.node;
+        let volume = outstanding.volume;
         let Some(facts) = self.facts(node, volume) else { return };
         if matches!(outstanding.expectation, Expectation::Flush) {
             // The failed flush has reported these writes, so later flushes need not.

@@ -16,8 +16,8 @@ impl Simulation {
         let node = self.network.links.get(&link).map_or(0, |link| link.ends[side].node);
         self.hash = mix(self.hash ^ head.len() as u64 ^ payload.as_ref().map_or(0, |bytes| (bytes.len() as u64) << 20));
         if self.verbose {
-            let (bytes, start) =
-                (head.len() + payload.as_ref().map_or(0, Bytes::len), head.slice(..head.len().min(12)));
+            let bytes = head.len() + payload.as_ref().map_or(0, Bytes::len);
+            let start = head.slice(..head.len().min(12));
             self.note(|| format!("{}: sends {bytes} bytes on socket {}: {start:02x?}", name(node), socket.0));
         }
         if let Some(parts) = self.filter.filter(node, socket, (head, payload)) {
@@ -47,7 +47,8 @@ impl Simulation {
     pub(crate) fn on_arrival(&mut self, link: u64, side: usize) {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
         end.arrival_check_at.take_if(|planned| *planned <= self.now);
-        let (node, socket) = (end.node, end.socket);
+        let node = end.node;
+        let socket = end.socket;
         match self.network.arrive(link, side, self.now) {
             Arrived::Nothing => {}
             Arrived::Wait(until) => self.schedule_arrival(until, link, side),
@@ -66,8 +67,8 @@ impl Simulation {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
         end.is_sent_event_pending = false;
         if end.state == EndState::Open {
-            let (node, event) =
-                (end.node, Event::Sent { socket: end.socket, total: end.taken.saturating_sub(end.injected_bytes) });
+            let node = end.node;
+            let event = Event::Sent { socket: end.socket, total: end.taken.saturating_sub(end.injected_bytes) };
             self.deliver(node, event);
         }
     }
@@ -95,7 +96,8 @@ impl Simulation {
     /// connection was made.
     fn keep_late_bytes(&mut self, number: u64, side: usize) {
         let Some(link) = self.network.links.get(&number) else { return };
-        let (node, socket) = (link.ends[side].node, link.ends[side].socket);
+        let node = link.ends[side].node;
+        let socket = link.ends[side].socket;
         if let Some(((_, bytes), process)) = link.ends[1 - side].wire.front().zip(self.nodes[node].process.as_mut()) {
             process.late.push((socket, bytes.clone()));
             self.after(mix(self.profile.seed ^ number) % (3 * SECOND), ScheduledEvent::LateBytes { node });
@@ -157,7 +159,8 @@ impl Simulation {
         if end.state != EndState::Opening {
             return;
         }
-        let (node, socket) = (end.node, end.socket);
+        let node = end.node;
+        let socket = end.socket;
         if self.nodes[node].process.is_none() || self.nodes[node].incarnation != end.incarnation {
             end.state = EndState::Gone;
             self.kill_link(link, side);
@@ -200,7 +203,8 @@ impl Simulation {
             return;
         }
         end.state = EndState::Gone;
-        let (node, socket) = (end.node, end.socket);
+        let node = end.node;
+        let socket = end.socket;
         if found.ends.iter().all(|end| end.state == EndState::Gone) {
             self.network.forget(link);
         }

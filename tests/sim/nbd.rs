@@ -58,7 +58,8 @@ fn pieces(mut bytes: Bytes, rng: &mut Rng) -> Vec<Bytes> {
 
 impl Connection {
     pub(crate) fn open(sectors: u64, rng: &mut Rng) -> Self {
-        let ((client, hello), mut session) = (Client::connect_bytes("data"), Session::new(Limits::default()));
+        let (client, hello) = Client::connect_bytes("data");
+        let mut session = Session::new(Limits::default());
         let mut outputs = Vec::new();
         session.greeting(&mut outputs);
         let mut this = Self { volume: Volume(sectors * SECTOR), client, session, slots: BTreeMap::new() };
@@ -98,7 +99,8 @@ impl Connection {
 
     /// Sends a request through the client and the server, and returns the request that reaches the replica.
     pub(crate) fn send_request(&mut self, cookie: u64, kind: &RequestKind, rng: &mut Rng) -> RequestKind {
-        let (client, mut out) = (&mut self.client, BytesMut::new());
+        let client = &mut self.client;
+        let mut out = BytesMut::new();
         let (offset, bytes) = kind.range().map_or((0, 0), |range| (range.start.byte(), range.bytes() as u32));
         match kind {
             RequestKind::Read(_) => client.read(cookie, offset, bytes, &mut out),

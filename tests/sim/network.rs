@@ -314,7 +314,8 @@ mod tests {
 
     /// Returns all bytes that arrive at side 1, and whether the close was seen.
     fn drain(network: &mut Network, link: u64, rng: &mut Rng) -> (Vec<u8>, bool) {
-        let (mut bytes, mut now) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut now = 0;
         for _ in 0..100_000 {
             now += 500_000;
             network.pump(link, 0, now, rng);

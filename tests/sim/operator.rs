@@ -250,7 +250,8 @@ impl Simulation {
     /// Runs a random command that must never lose data, in any state.
     pub(crate) fn run_harmless_command(&mut self, node: usize) {
         let rng = &mut self.rng.operator;
-        let (volume, place) = (rng.below(self.layouts.len() as u64) as usize, *rng.pick(&self.profile.load.hot));
+        let volume = rng.below(self.layouts.len() as u64) as usize;
+        let place = *rng.pick(&self.profile.load.hot);
         let command = match rng.below(6) {
             0 => Command::Secondary,
             1 => Command::Verify { volume, start: Some(place), stop: Some(place + 200) },
@@ -284,7 +285,8 @@ impl Simulation {
         self.operator.verify_at = self.now + every;
         self.operator.verifies += 1;
         let number = self.operator.verifies;
-        let (node, volume) = (number % 2, number / 2 % self.volumes());
+        let node = number % 2;
+        let volume = number / 2 % self.volumes();
         if self.facts(node, volume).is_some_and(|facts| facts.is_in_sync()) {
             self.count("verifies");
             // Verify only around a written area. A full verify would dominate a run with a large volume.
@@ -444,7 +446,8 @@ impl Simulation {
         // The dead process's I/O keeps the devices locked until it completes.
         let free = (host.is_idle(&self.profile, volume) || Mutant::DiskLockIgnoresPendingIo.active())
             && !host.disks.iter().any(|disk| disk.dead);
-        let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
+        let data_bytes = host.disks[volume].bytes;
+        let metadata_bytes = host.metadata(&self.profile, volume).bytes;
         let remembered = host.recorded_sizes[volume];
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let bare = crate::inspect::facts(&process.resource, volume).disk == DiskState::Diskless;

@@ -246,7 +246,9 @@ impl Oracle {
         let Some(record) = self.records.get_mut(id as usize - 1) else { return Ok([true; 2]) };
         record.acked = true;
         record.ended = Some(order);
-        let (volume, span, zeroes) = (record.volume, record.span, record.zeroes);
+        let volume = record.volume;
+        let span = record.span;
+        let zeroes = record.zeroes;
         let mut everywhere = [true; 2];
         let mut cursors = views.map(|view| view.map(|view| view.cursor(span.0)));
         for sector in span.0..span.1 {
@@ -313,7 +315,8 @@ impl Oracle {
 
     /// True if write `id` began after the other copy continued alone, and this copy never did.
     pub(crate) fn is_newer_than_disconnect(&self, volume: usize, node: usize, id: u64) -> bool {
-        let (own, other) = (&self.copies[volume][node], &self.copies[volume][1 - node]);
+        let own = &self.copies[volume][node];
+        let other = &self.copies[volume][1 - node];
         other.alone && !own.alone && self.record(id).is_some_and(|record| record.submitted > other.alone_since)
     }
 
@@ -596,7 +599,8 @@ mod tests {
     fn a_write_in_transit_is_owed_until_it_arrives_or_a_generation_begins() {
         let mut oracle = Oracle::new(1);
         let id = oracle.submit(0, (8, 10), false);
-        let (here, there) = (holding(id), Contents::default());
+        let here = holding(id);
+        let there = Contents::default();
         assert_eq!(oracle.acknowledge(id, [Some(&here), Some(&there)], Some(0), false), Ok([true, false]));
         assert!(oracle.is_in_transit(0, (8, 16)));
         assert_eq!(oracle.exclusive(0, 0, [&here, &there]), [], "the write may be lost with this node");

@@ -673,7 +673,8 @@ impl Profile {
         match &self.external {
             None => layout(self.format, data_bytes),
             Some(external) => {
-                let (place, striping) = (Placement::FlexibleExternal, Striping::default());
+                let place = Placement::FlexibleExternal;
+                let striping = Striping::default();
                 let layout = Layout::compute(self.format, place, external.device_bytes, 1, striping)
                     .expect("the metadata device is large enough");
                 Layout { usable_sectors: layout.usable_sectors.min(data_bytes / 512), ..layout }

@@ -149,7 +149,8 @@ impl Node {
 
 impl State {
     fn may(&self, step: Step) -> bool {
-        let (is_disconnected, nodes) = (self.link == Link::Disconnected, &self.nodes);
+        let is_disconnected = self.link == Link::Disconnected;
+        let nodes = &self.nodes;
         let can_write = |node: usize| {
             let waits = matches!(self.link, Link::Syncing(resync) if resync.stage == Stage::Decided);
             nodes[node].is_primary && self.written != ALL && !waits
@@ -316,7 +317,8 @@ impl State {
     }
 
     fn begin_resync(&mut self, source: usize, full: bool, decisions: [Decision; 2], loser: Option<usize>) {
-        let (before, target) = (self.nodes, 1 - source);
+        let before = self.nodes;
+        let target = 1 - source;
         let lost = before[target].data & !before[source].data & self.acknowledged;
         if lost != 0 && before[target].is_consistent && loser != Some(target) {
             self.violated = Some("G4");
@@ -374,8 +376,9 @@ impl State {
 impl Resync {
     /// Performs one resync step. Returns the next stage, or `None` when the resync has finished.
     fn advance(&mut self, source: &mut Node, target: &mut Node) -> Option<Stage> {
-        let (mut known_to_target, theirs, block) =
-            (tuple(self.known_to_target), target.ids[0], first(source.dirty | target.dirty));
+        let mut known_to_target = tuple(self.known_to_target);
+        let theirs = target.ids[0];
+        let block = first(source.dirty | target.dirty);
         match self.stage {
             Stage::Decided => {
                 self.is_unconfirmed =
@@ -427,7 +430,8 @@ impl Model for Protocol {
             is_consistent,
             ..Node::default()
         };
-        let (good, blank) = (node(GenerationId(name(0)), true), node(GenerationId::JUST_CREATED, false));
+        let good = node(GenerationId(name(0)), true);
+        let blank = node(GenerationId::JUST_CREATED, false);
         vec![State {
             nodes: [good, good, blank],
             link: Link::Equal,

@@ -313,7 +313,8 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) -> Option<Failure>
             println!("again: SHIMAI_SIM_SEED={seed} cargo test --release --test sim one_seed -- --nocapture");
             let (small, failure) = shrink(profile, failure);
             let kept: Vec<String> = small.faults.keys().map(|fault| fault.name()).collect();
-            let (invariant, horizon) = (failure.invariant, small.horizon / MILLISECOND);
+            let invariant = failure.invariant;
+            let horizon = small.horizon / MILLISECOND;
             println!("still fails ({invariant}) within {horizon} ms with these faults only: {kept:?}");
             print_end(&run(small, true).timeline, lines);
         }
@@ -428,7 +429,8 @@ fn invariants_with_many_exemptions_are_still_checked_often() {
     for (checked, of, percent) in
         [("checks: no excess resync", "resyncs", 4), ("sectors read and linearized", "sectors read", 25)]
     {
-        let (count, all) = (totals.count(checked), totals.count(of));
+        let count = totals.count(checked);
+        let all = totals.count(of);
         assert!(count * 100 > all * percent, "only {count} {checked} of {all} {of}");
     }
 }

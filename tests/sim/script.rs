@@ -19,7 +19,8 @@ const STEPS_MAX: usize = 64;
 pub(crate) fn play(input: &[u8], verbose: bool) -> Option<Outcome> {
     let (seed, steps) = input.split_first_chunk()?;
     let profile = Profile { trigger_per_mille: 0, ..Profile::draw(u64::from_le_bytes(*seed)) };
-    let (faults, horizon): (Vec<Fault>, _) = (profile.faults.keys().copied().collect(), profile.horizon);
+    let faults: Vec<Fault> = profile.faults.keys().copied().collect();
+    let horizon = profile.horizon;
     let mut sim = Simulation::new(profile, verbose);
     let panic = catch_panic(|| {
         begin_with(&mut sim, |_| {});

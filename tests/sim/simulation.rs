@@ -574,7 +574,8 @@ impl Simulation {
         let id = CommandId(self.next_command);
         self.next_command += 1;
         self.operator.record_command(id, node, &Command::Verify { volume, start: None, stop: None });
-        let (clock, mut actions) = (self.nodes[node].clock.read(self.now), Vec::new());
+        let clock = self.nodes[node].clock.read(self.now);
+        let mut actions = Vec::new();
         let process = self.nodes[node].process.as_mut().expect("it is up");
         process.resource.handle_difference_request(clock, id, volume, request, &mut actions);
         actions.into_iter().for_each(|action| self.perform(node, action));

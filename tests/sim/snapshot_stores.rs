@@ -75,7 +75,9 @@ impl Stores {
         let full = |more: u64| self.capacity_blocks.is_some_and(|capacity_blocks| used + more > capacity_blocks);
         match operation {
             StoreOperation::Begin(facts) => {
-                let (facts, marks, saved) = (facts.clone(), Vec::new(), BTreeMap::new());
+                let facts = facts.clone();
+                let marks = Vec::new();
+                let saved = BTreeMap::new();
                 self.stores.insert(key, Store { facts, marks, is_sealed: false, saved, expected: None });
             }
             StoreOperation::Remove => _ = self.stores.remove(&key),

@@ -77,7 +77,8 @@ fn root_package_only_re_exports() {
 
 /// Returns the imports in a file that `PARTS` does not allow.
 fn forbidden_imports(path: &str, text: &str) -> Vec<Violation> {
-    let (code, mut violations) = (code_of(text), Vec::new());
+    let code = code_of(text);
+    let mut violations = Vec::new();
     for (package, dependency, parts) in PARTS.iter().filter(|(package, ..)| top_module_of(path) == Some(package)) {
         for import in imports_from(dependency, &code) {
             if !parts.iter().any(|part| import.is_in(part)) {
@@ -108,7 +109,8 @@ pub(crate) fn super_imports(path: &str, code: &str) -> Vec<Import> {
         if code[..at].ends_with(|c: char| is_word(c) || c == ':') {
             continue;
         }
-        let (mut after, mut steps) = (at, 0);
+        let mut after = at;
+        let mut steps = 0;
         while code[after..].starts_with("super::") {
             (after, steps) = (after + "super::".len(), steps + 1);
         }

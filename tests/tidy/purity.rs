@@ -218,7 +218,8 @@ fn impure_dependencies(path: &str, manifest: &str) -> Vec<Violation> {
 
 /// The line and name of each dependency in a manifest, without those of the tests.
 fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
-    let (mut is_inside, mut found) = (false, Vec::new());
+    let mut is_inside = false;
+    let mut found = Vec::new();
     for (index, line) in manifest.lines().enumerate() {
         if line.starts_with('[') {
             is_inside = line.ends_with("dependencies]") && !line.ends_with("dev-dependencies]");

@@ -51,7 +51,9 @@ pub(crate) fn expand(code: &str, at: usize, above: &str) -> Vec<Import> {
 
 /// Returns the start offset of each direct member of the import group that opens at `open`.
 fn group_members(code: &str, open: usize) -> Vec<usize> {
-    let (mut depth, mut starts, mut is_expected) = (0_usize, Vec::new(), true);
+    let mut depth = 0_usize;
+    let mut starts = Vec::new();
+    let mut is_expected = true;
     for (offset, c) in code[open..].char_indices() {
         match c {
             '{' => depth += 1,
@@ -83,7 +85,8 @@ pub(crate) fn code_of(text: &str) -> String {
 
 /// Replaces the contents of string literals with underscores, keeping the byte offsets.
 pub(crate) fn without_strings(line: &str) -> String {
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     let mut plain = String::with_capacity(line.len());
     for c in line.chars() {
         let is_inside = in_string && (c != '"' || escaped);

@@ -70,7 +70,8 @@ fn rule(path: &str, text: &str) -> Vec<Violation> {
 
 fn compares_sentence(line: &str) -> bool {
     COMPARISONS.iter().flat_map(|it| line.match_indices(it)).any(|(at, comparison)| {
-        let (left, right) = (&line[..at], &line[at + comparison.len()..]);
+        let left = &line[..at];
+        let right = &line[at + comparison.len()..];
         let right = right.trim_start_matches("Some(").trim_start_matches('&').trim_start_matches("format!(");
         let literal = right.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or_default();
         let has_words = literal.split(' ').skip(1).any(|word| word.starts_with(char::is_alphabetic));

@@ -62,7 +62,8 @@ fn targets(dir: &Path) -> Result<Vec<String>> {
 
 /// Fuzzes one target from its saved corpus, prints its table row, and saves the new corpus.
 fn fuzz_target(target: &str, seconds: u64) -> Result<()> {
-    let (corpus, saved) = (format!("{}/{target}", seeds::CORPUS), format!("fuzz/corpora/{target}.tar.gz"));
+    let corpus = format!("{}/{target}", seeds::CORPUS);
+    let saved = format!("fuzz/corpora/{target}.tar.gz");
     fs::create_dir_all(&corpus)?;
     if Path::new(&saved).exists() {
         run(Command::new("tar").args(["-xzf", &saved, "-C", &corpus]))?;

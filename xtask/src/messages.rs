@@ -143,8 +143,10 @@ impl Extracted {
     }
 
     fn walk(&mut self, tokens: TokenStream, is_help: bool) {
-        let (mut tokens, mut last) = (tokens.into_iter(), [String::new(), String::new()]);
-        let (mut comment, mut is_clap_derive) = (String::new(), false);
+        let mut tokens = tokens.into_iter();
+        let mut last = [String::new(), String::new()];
+        let mut comment = String::new();
+        let mut is_clap_derive = false;
         while let Some(token) = tokens.next() {
             match (last.each_ref().map(String::as_str), &token) {
                 ([_, "#"] | ["#", "!"], TokenTree::Group(attribute)) => {
@@ -197,7 +199,8 @@ fn string(token: &TokenTree) -> Option<String> {
 
 /// Numbers the placeholders and strips their format specs: `{} of {all:>5}` becomes `{0} of {all}`.
 fn normalize_placeholders(format: &str) -> String {
-    let (mut text, mut rest) = (String::new(), format);
+    let mut text = String::new();
+    let mut rest = format;
     let mut numbers = (0..).map(|it: u32| it.to_string()).filter(|it| !format.contains(&format!("{{{it}}}")));
     while let Some((before, after)) = rest.split_once('{') {
         text += &before.replace("}}", "}");

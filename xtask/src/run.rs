@@ -114,7 +114,8 @@ impl<'a> Plan<'a> {
         after_failure: AfterFailure,
     ) -> Result<Self> {
         let mut parts = arguments.splitn(2, |argument| *argument == "--");
-        let (names, filter) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let names = parts.next().unwrap_or_default();
+        let filter = parts.next().unwrap_or_default();
         ensure!(
             filter.is_empty() || !names.is_empty(),
             "name the step too: cargo xtask {command} STEP -- {}",

@@ -140,7 +140,8 @@ fn lint_c(path: &str) -> Result<()> {
 
 fn lint_javascript(paths: &[&str]) -> Result<()> {
     let directory = format!("{LINTERS}/javascript");
-    let (eslint, config) = (format!("{directory}/node_modules/.bin/eslint"), format!("{directory}/eslint.config.mjs"));
+    let eslint = format!("{directory}/node_modules/.bin/eslint");
+    let config = format!("{directory}/eslint.config.mjs");
     let tsc = format!("{directory}/node_modules/.bin/tsc");
     if !Path::new(&eslint).exists() || !Path::new(&tsc).exists() {
         fs::create_dir_all(&directory)?;

@@ -302,7 +302,8 @@ fn script<'a>(steps: impl Iterator<Item = (u8, &'a [u8])>) -> Vec<u8> {
 /// Builds a script that alternates chunks of both streams, as two sockets would deliver them.
 fn interleaved(data: &[u8], meta: &[u8]) -> Vec<u8> {
     let firsts = [(0, &data[..8]), (1, &meta[..8])];
-    let (mut data, mut meta) = (data[8..].chunks(CHUNK_BYTES), meta[8..].chunks(CHUNK_BYTES));
+    let mut data = data[8..].chunks(CHUNK_BYTES);
+    let mut meta = meta[8..].chunks(CHUNK_BYTES);
     let rest = std::iter::from_fn(|| {
         let pair = [data.next().map(|bytes| (0, bytes)), meta.next().map(|bytes| (1, bytes))];
         pair.iter().any(Option::is_some).then_some(pair)

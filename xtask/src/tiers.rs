@@ -334,7 +334,8 @@ mod tests {
             let tree = output(tree.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")));
             tree.unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
         };
-        let (demo, tests) = (resolved("--edges=normal,build"), resolved("--edges=normal,build,dev"));
+        let demo = resolved("--edges=normal,build");
+        let tests = resolved("--edges=normal,build,dev");
         let differing: Vec<&String> = demo.difference(&tests).collect();
         assert!(differing.is_empty(), "name the features that tests add to these in Cargo.toml: {differing:?}");
     }

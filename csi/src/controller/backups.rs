@@ -86,7 +86,8 @@ impl Driver {
                 return Ok(());
             } else if Instant::now() >= deadline {
                 // Each new text is another event.
-                let (name, percent) = (&volume.name, transfer.percent / 10 * 10);
+                let name = &volume.name;
+                let percent = transfer.percent / 10 * 10;
                 return Err(Status::aborted(format!(
                     "{name} is still being restored from its backup: {percent} % done"
                 )));

@@ -16,7 +16,8 @@ impl Driver {
         if !matches!(allowed, Ok(()) | Err(CapabilityError::Missing)) {
             return Ok(GetCapacityResponse::default());
         }
-        let (copies, pool) = (parameters.copies(), parameters.pool());
+        let copies = parameters.copies();
+        let pool = parameters.pool();
         // A volume with several copies can be used on any node.
         let topology = request.accessible_topology.filter(|_| copies == 1).unwrap_or_default();
         let node = topology.segments.get(NODE_TOPOLOGY_KEY);

@@ -41,7 +41,8 @@ impl Driver {
     }
 
     async fn find_or_create(&self, new: &NewVolume) -> Result<VolumeView, Status> {
-        let (storage, mut action) = (self.daemon().storage().await?, new.action.clone());
+        let storage = self.daemon().storage().await?;
+        let mut action = new.action.clone();
         action.size = match find(&storage, &action.name) {
             // The daemon still gets the request, and replies when the volume is complete.
             Some(existing) => new.check_matches(existing).map(|()| Some(existing.size))?,
@@ -63,7 +64,8 @@ impl Driver {
 
     /// After most codes a caller assumes that there is no volume, and would never delete it.
     async fn creation_error(&self, new: &NewVolume, error: ApiError) -> Status {
-        let (name, storage) = (&new.action.name, self.daemon().storage().await);
+        let name = &new.action.name;
+        let storage = self.daemon().storage().await;
         let is_absent = storage.is_ok_and(|it| find(&it, name).is_none() && !is_pending_clone(&it, name));
         if is_absent || error.kind == ErrorKind::Conflict { status(error) } else { with_code(Code::Aborted, error) }
     }
@@ -82,7 +84,8 @@ impl NewVolume {
     fn parse(request: &CreateVolumeRequest, labels: Labels) -> Result<Self, Status> {
         let name = request::printable_name(&request.name)?;
         let capabilities = Capability::parse_all(&request.volume_capabilities)?;
-        let (parameters, range) = (Parameters::parse(&request.parameters)?, SizeRange::parse(request.capacity_range)?);
+        let parameters = Parameters::parse(&request.parameters)?;
+        let range = SizeRange::parse(request.capacity_range)?;
         parameters.check_allows(&capabilities)?;
         let mut action = build!(CreateVolume {
             name: catalog_name(&request.name),
@@ -134,7 +137,8 @@ impl NewVolume {
     }
 
     fn check_matches(&self, volume: &VolumeView) -> Result<(), Status> {
-        let (name, size) = (&volume.name, volume.size);
+        let name = &volume.name;
+        let size = volume.size;
         let message = if volume.labels.get(REQUEST_LABEL) != self.action.labels.get(REQUEST_LABEL) {
             format!("the volume {name} exists with other parameters or another source; choose another name")
         } else if !self.range.contains(size) {

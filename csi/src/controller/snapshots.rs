@@ -34,7 +34,8 @@ impl Driver {
     pub(crate) async fn capture(&self, request: CreateSnapshotRequest, mut labels: Labels) -> Result<Snapshot, Status> {
         labels.insert(NAME_LABEL.into(), request::printable_name(&request.name)?);
         labels.extend(snapshot_labels(&request.parameters)?);
-        let (volume, name) = (request::volume(&request.source_volume_id)?, catalog_name(&request.name));
+        let volume = request::volume(&request.source_volume_id)?;
+        let name = catalog_name(&request.name);
         let backup = labels.get(TARGET_LABEL).map(|target| new_backup(target, &volume, &request.name)).transpose()?;
         self.exclusively("CreateSnapshot", Subject::Snapshot(name.clone()), |driver| async move {
             if let Some(handle) = &backup
@@ -42,7 +43,8 @@ impl Driver {
             {
                 return Ok(finished);
             }
-            let (for_backup, snapshot) = (backup.is_some(), backup.map_or(name.clone(), |it| it.source.snapshot));
+            let for_backup = backup.is_some();
+            let snapshot = backup.map_or(name.clone(), |it| it.source.snapshot);
             // The key makes the name unique among the snapshots of all volumes.
             let options = build!(ChangeOptions { key: Some(format!("csi-snapshot:{name}")) });
             let action = Action::CreateSnapshot(build!(CreateSnapshot { volume, snapshot, labels, for_backup }));

@@ -114,7 +114,8 @@ impl Driver {
 pub(super) fn describe(volume: &VolumeView) -> csi::Volume {
     // A device on another node would fail whenever the daemon with the only copy restarts.
     let accessible_topology = if let [only] = &volume.copies[..] { vec![topology(&only.node)] } else { Vec::new() };
-    let (volume_id, capacity_bytes) = (volume.name.clone(), signed(volume.size));
+    let volume_id = volume.name.clone();
+    let capacity_bytes = signed(volume.size);
     csi::Volume { volume_id, capacity_bytes, accessible_topology, ..Default::default() }
 }
 

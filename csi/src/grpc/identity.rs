@@ -12,7 +12,8 @@ use crate::proto::csi::plugin_capability::{Service, Type, VolumeExpansion, servi
 #[tonic::async_trait]
 impl Identity for Services {
     async fn get_plugin_info(&self, _: Request<csi::GetPluginInfoRequest>) -> Reply<csi::GetPluginInfoResponse> {
-        let (name, vendor_version) = (DRIVER.into(), env!("CARGO_PKG_VERSION").into());
+        let name = DRIVER.into();
+        let vendor_version = env!("CARGO_PKG_VERSION").into();
         Ok(Response::new(csi::GetPluginInfoResponse { name, vendor_version, ..Default::default() }))
     }
 

@@ -26,7 +26,8 @@ impl Node for Services {
     }
 
     async fn node_get_info(&self, _: Request<csi::NodeGetInfoRequest>) -> Reply<csi::NodeGetInfoResponse> {
-        let (node_id, accessible_topology) = (self.0.node().into(), Some(topology(self.0.node())));
+        let node_id = self.0.node().into();
+        let accessible_topology = Some(topology(self.0.node()));
         Ok(Response::new(csi::NodeGetInfoResponse { node_id, accessible_topology, max_volumes_per_node: 0 }))
     }
 

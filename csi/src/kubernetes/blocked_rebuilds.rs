@@ -25,7 +25,9 @@ fn advice(cluster: &ClusterView, volume: &VolumeView) -> Option<String> {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, storage, volumes) = (caches.cluster.get()?, caches.storage.get()?, caches.volumes.get()?);
+    let cluster = caches.cluster.get()?;
+    let storage = caches.storage.get()?;
+    let volumes = caches.volumes.get()?;
     let claims = caches.claims.get()?;
     let handle_of = |claim: &PersistentVolumeClaim| handle(volumes.get(volume_name(claim)?)?);
     let job = |volume: &VolumeView| {

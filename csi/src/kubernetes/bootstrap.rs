@@ -117,7 +117,8 @@ fn address(node: &Node) -> Option<IpAddr> {
 /// A second interface can change the order of the internal addresses, and the other nodes may be unable to reach it.
 fn moved_members(cluster: &ClusterView, nodes: &[Node]) -> BTreeMap<String, Vec<String>> {
     let moved = |node: &Node| {
-        let (member, allowed) = (member(cluster, &node.name_any())?, node_addresses(node));
+        let member = member(cluster, &node.name_any())?;
+        let allowed = node_addresses(node);
         let old: Vec<SocketAddr> = member.addresses.iter().filter_map(|it| it.parse().ok()).collect();
         let new = SocketAddr::new(*allowed.first()?, old.first()?.port());
         old.iter().all(|it| !allowed.contains(&it.ip())).then(|| (member.name.clone(), vec![new.to_string()]))
@@ -126,8 +127,10 @@ fn moved_members(cluster: &ClusterView, nodes: &[Node]) -> BTreeMap<String, Vec<
 }
 
 pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
-    let (cluster, nodes) = (local.cluster.get()?, local.node.get()?);
-    let (node, record) = (nodes.values().next()?, local.record.get()?.values().next().cloned());
+    let cluster = local.cluster.get()?;
+    let nodes = local.node.get()?;
+    let node = nodes.values().next()?;
+    let record = local.record.get()?.values().next().cloned();
     let step = step(&cluster, record.as_ref());
     let work = take_step(Arc::clone(context), step, Arc::clone(&cluster), record, address(node));
     let job = Job::new(node.object_ref(&()), "JoinFailed", work).depends_on((step, &cluster.identity));
@@ -184,7 +187,8 @@ async fn may_found(context: &Context) -> Result<bool, Error> {
 }
 
 async fn write_record(context: &Context, record: Option<ConfigMap>, key: &str, value: &str) -> Result<(), Error> {
-    let (records, fields) = (context.within(None), json!({ "metadata": { "name": RECORD }, "data": { key: value } }));
+    let records = context.within(None);
+    let fields = json!({ "metadata": { "name": RECORD }, "data": { key: value } });
     match record {
         Some(record) => update(&records, &record, fields).await.map(drop),
         None => create(&records, fields).await.map(drop),
@@ -224,7 +228,8 @@ mod tests {
 
     #[test]
     fn only_the_founder_of_an_unrecorded_cluster_runs_init() {
-        let (empty, member) = (build!(ClusterView { node: "a".into() }), cluster("abc"));
+        let empty = build!(ClusterView { node: "a".into() });
+        let member = cluster("abc");
         let alone = with(member.clone(), "/has-quorum", json!(false));
         for (cluster, data, expected) in [
             (&empty, None, Step::BecomeFounder),

@@ -68,9 +68,11 @@ where
 
 /// Watches the selected objects. It lists them again after every error, because a restored etcd repeats resource versions.
 pub(super) fn objects<K: Object>(context: &Context, api: Api<K>, selection: watcher::Config) -> Cache<Objects<K>> {
-    let ((sender, value), changes) = (watch::channel(None), context.changes.clone());
+    let (sender, value) = watch::channel(None);
+    let changes = context.changes.clone();
     let task = tokio::spawn(async move {
-        let (mut listed, mut is_failing) = (Objects::new(), false);
+        let mut listed = Objects::new();
+        let mut is_failing = false;
         loop {
             let mut events = watcher::watcher(api.clone(), selection.clone().timeout(WATCH_SECONDS)).boxed();
             let error = loop {
@@ -127,7 +129,9 @@ fn view<T: Send + Sync + 'static>(
     request: fn(Watch) -> Request,
     decode: fn(Reply) -> Option<(u64, T)>,
 ) -> Cache<T> {
-    let ((sender, value), changes, driver) = (watch::channel(None), context.changes.clone(), context.driver.clone());
+    let (sender, value) = watch::channel(None);
+    let changes = context.changes.clone();
+    let driver = context.driver.clone();
     let task = tokio::spawn(async move {
         let mut after = None;
         loop {

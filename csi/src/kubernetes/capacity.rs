@@ -75,7 +75,9 @@ fn object(class: &StorageClass, name: &str, node: Option<&str>, limit: u64) -> V
 pub(super) async fn run(context: &Arc<Context>, caches: &Caches<'_>) {
     let classes = cache::all::<StorageClass>(context);
     let plan = || {
-        let (classes, cluster, storage) = (classes.get()?, caches.cluster.get()?, caches.storage.get()?);
+        let classes = classes.get()?;
+        let cluster = caches.cluster.get()?;
+        let storage = caches.storage.get()?;
         let job = |class: &StorageClass| {
             let pool = single_copy_pool(class, &storage.pools);
             let usable =
@@ -93,7 +95,8 @@ pub(super) async fn run(context: &Arc<Context>, caches: &Caches<'_>) {
 }
 
 async fn publish(context: Arc<Context>, class: StorageClass, pool: Option<String>) -> Result<(), Error> {
-    let (daemon, uid) = (context.driver.daemon(), class.uid().unwrap_or_default());
+    let daemon = context.driver.daemon();
+    let uid = class.uid().unwrap_or_default();
     let limits = match pool {
         Some(pool) => limits(&daemon.cluster().await?, &daemon.pools().await?, &pool),
         None => [(None, BYTES_MAX)].into(),
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn node_has_capacity_if_it_stores_and_its_pool_has_room() {
-        let (mut cluster, thick) = (cluster("abcdEf"), || json!({ "free": 1 << 30 }));
+        let mut cluster = cluster("abcdEf");
+        let thick = || json!({ "free": 1 << 30 });
         cluster.members[3].storage = Some(NodeState::AttachOnly);
         let thin = |percent: u8| json!({ "is-thin": true, "used-percent": percent });
         let pools = [

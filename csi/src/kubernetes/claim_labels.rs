@@ -48,7 +48,9 @@ fn changes<'a>(
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (claims, volumes, storage) = (caches.claims.get()?, caches.volumes.get()?, caches.storage.get()?);
+    let claims = caches.claims.get()?;
+    let volumes = caches.volumes.get()?;
+    let storage = caches.storage.get()?;
     let job = |(claim, change): (&PersistentVolumeClaim, SetVolume)| {
         let context = Arc::clone(context);
         let work = async move { context.change(Action::SetVolume(change), ChangeOptions::default()).await };
@@ -65,7 +67,8 @@ mod tests {
     use super::*;
 
     fn new_labels(claims: &[PersistentVolumeClaim], volumes: &[PersistentVolume]) -> Value {
-        let (claims, volumes) = (objects(claims.iter().cloned()), objects(volumes.iter().cloned()));
+        let claims = objects(claims.iter().cloned());
+        let volumes = objects(volumes.iter().cloned());
         changes(&storage("ab", 1), &claims, &volumes).iter().map(|(_, change)| json!(change.labels)).collect()
     }
 

@@ -240,8 +240,11 @@ fn released_list(plan: &Plan) -> String {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, latest: &LatestAnswers) -> Option<Vec<Job>> {
-    let (cluster, storage, nodes) = (caches.cluster.get()?, caches.storage.get()?, caches.nodes.get()?);
-    let (pods, templates) = (caches.pods.get()?, caches.guard_template.get()?);
+    let cluster = caches.cluster.get()?;
+    let storage = caches.storage.get()?;
+    let nodes = caches.nodes.get()?;
+    let pods = caches.pods.get()?;
+    let templates = caches.guard_template.get()?;
     let template = templates.values().next()?;
     let recorded = annotation(template, RELEASED).unwrap_or_default();
     let inputs =
@@ -265,7 +268,8 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, latest: &LatestAnswe
         // A waiting drain would end with the old guard.
         let is_due = is_outdated(pod, template) && !nodes.get(name).is_some_and(is_drained);
         if !plan.guarded.remove(name) || has_ended(pod) {
-            let (context, guard) = (Arc::clone(context), pod.clone());
+            let context = Arc::clone(context);
+            let guard = pod.clone();
             let work = async move { delete(&context.within(None), &guard, Some(0)).await };
             jobs.push(Job::new(pod.object_ref(&()), "DrainGuardFailed", work));
         } else if is_due {
@@ -302,7 +306,8 @@ async fn record_released(
     mut inputs: Inputs,
     latest: LatestAnswers,
 ) -> Result<(), Error> {
-    let (daemon, recorded) = (context.driver.daemon(), annotation(&template, RELEASED).unwrap_or_default());
+    let daemon = context.driver.daemon();
+    let recorded = annotation(&template, RELEASED).unwrap_or_default();
     (inputs.cluster, inputs.storage) = (daemon.cluster().await?.into(), daemon.storage().await?.into());
     for name in recorded.split(',') {
         if inputs.nodes.get(name).is_some_and(|node| !is_drained(node) && annotation(node, OVERRIDE) == Some("allow")) {
@@ -429,14 +434,16 @@ mod tests {
         ] {
             let inputs = inputs(members, storage(copies, minimum), nodes(cordoned));
             let plan = inputs.plan(recorded);
-            let (released, guarded) = (released_list(&plan), String::from_iter(plan.guarded));
+            let released = released_list(&plan);
+            let guarded = String::from_iter(plan.guarded);
             assert_eq!((released.as_str(), guarded.as_str()), expected, "{members} {copies} {cordoned} {recorded}");
         }
     }
 
     #[test]
     fn released_node_counts_as_stopped_after_its_deletion_unless_the_operator_overrides() {
-        let (storage, mut nodes) = (storage("abc", 2), nodes("b"));
+        let storage = storage("abc", 2);
+        let mut nodes = nodes("b");
         nodes.remove("a");
         assert_eq!(
             inputs("abc", storage.clone(), nodes.clone()).plan("a").blocked,

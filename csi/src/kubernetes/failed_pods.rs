@@ -45,7 +45,8 @@ fn remedy<'a>(pods: &'a [Pod], target: &Path, fault: &Fault) -> Remedy<'a> {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
-    let (cluster, nodes) = (local.cluster.get().filter(|it| is_online(it, &it.node))?, local.node.get()?);
+    let cluster = local.cluster.get().filter(|it| is_online(it, &it.node))?;
+    let nodes = local.node.get()?;
     let node = nodes.values().next()?;
     let is_tainted = LOST.is_on(node);
     let attachments: Vec<_> =
@@ -103,7 +104,8 @@ mod tests {
 
     #[test]
     fn aborted_file_system_restarts_its_pod_and_a_migration_does_not() {
-        let (pods, target) = ([pod()], Path::new("/p1"));
+        let pods = [pod()];
+        let target = Path::new("/p1");
         assert_eq!(super::remedy(&pods, target, &Fault::FileSystemAborted), Remedy::Restart(&pod()));
         assert_eq!(super::remedy(&pods, target, &Fault::HandedOver("b".into())), Remedy::Inform(&pod()));
     }

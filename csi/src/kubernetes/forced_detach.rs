@@ -51,8 +51,10 @@ pub(super) fn users<'a>(pods: &'a [Pod], volumes: &Objects<PersistentVolume>, na
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, storage) = (caches.cluster.get()?, caches.storage.get()?);
-    let (nodes, volumes) = (caches.nodes.get()?, caches.volumes.get()?);
+    let cluster = caches.cluster.get()?;
+    let storage = caches.storage.get()?;
+    let nodes = caches.nodes.get()?;
+    let volumes = caches.volumes.get()?;
     let job = |(node, names): (String, Vec<String>)| {
         let object = nodes.get(&node).map_or_else(|| caches.record.clone(), |it| it.object_ref(&()));
         let work = release(Arc::clone(context), node.clone(), names, Arc::clone(&volumes));

@@ -54,7 +54,8 @@ impl Job {
         reason: &'static str,
         message: String,
     ) -> Self {
-        let (context, subject) = (Arc::clone(context), message.clone());
+        let context = Arc::clone(context);
+        let subject = message.clone();
         let job = Self::new(object.clone(), reason, async move {
             context.warn(&object, reason, &message).await;
             Ok(())
@@ -96,10 +97,13 @@ impl Job {
 
 /// Runs the jobs that `plan` lists, for ever. `plan` returns `None` while one of its caches has no value.
 pub(super) async fn run(context: &Arc<Context>, mut plan: impl FnMut() -> Option<Vec<Job>>) {
-    let (mut changes, mut running, mut schedule) = (context.changes.subscribe(), JoinSet::new(), Schedule::default());
+    let mut changes = context.changes.subscribe();
+    let mut running = JoinSet::new();
+    let mut schedule = Schedule::default();
     loop {
         changes.mark_unchanged();
-        let (now, mut jobs) = (Instant::now(), plan().unwrap_or_default());
+        let now = Instant::now();
+        let mut jobs = plan().unwrap_or_default();
         schedule.retain(&jobs.iter().map(|job| job.key.as_str()).collect());
         // New jobs go first, so that those which keep failing cannot take all places.
         jobs.sort_by_key(|job| schedule.due(&job.key));
@@ -166,7 +170,8 @@ mod tests {
 
     #[test]
     fn running_job_is_not_started_twice_and_sees_a_later_change() {
-        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let now = Instant::now();
         assert!(schedule.begin(now, "a", 1));
         schedule.retain(&BTreeSet::new());
         assert!(!schedule.begin(now, "a", 2));
@@ -178,7 +183,8 @@ mod tests {
 
     #[test]
     fn delay_after_failures_doubles_up_to_its_limit() {
-        let (mut schedule, mut now) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let mut now = Instant::now();
         for millis in [250, 500, 1000, 2000, 4000, 8000, 16_000, 30_000, 30_000] {
             assert!(schedule.begin(now, "a", 1));
             schedule.complete(now, "a", None);

@@ -60,7 +60,8 @@ pub(super) async fn run(context: &Arc<Context>, local: &Local) {
 
 async fn lead(context: &Arc<Context>, local: &Local, record: ObjectReference) {
     tracing::info!("this node holds the lease, and runs the controllers");
-    let (client, everything) = (&context.watch_client, watcher::Config::default);
+    let client = &context.watch_client;
+    let everything = watcher::Config::default;
     let caches = &Caches {
         record,
         cluster: &local.cluster,

@@ -46,10 +46,13 @@ impl Observation {
 
 /// Competes for the Lease for ever. `held` has the cluster's ConfigMap while this driver is the holder.
 pub(super) async fn compete(context: &Context, local: &Local, held: &watch::Sender<Option<ObjectReference>>) {
-    let (mut changes, mut observation) = (context.changes.subscribe(), Observation::default());
-    let (mut renewed, mut is_failing) = (None, false);
+    let mut changes = context.changes.subscribe();
+    let mut observation = Observation::default();
+    let mut renewed = None;
+    let mut is_failing = false;
     loop {
-        let (inputs, started) = (candidacy(context, local), Instant::now());
+        let inputs = candidacy(context, local);
+        let started = Instant::now();
         let result = match inputs {
             Some(_) => timeout(ATTEMPT_TIMEOUT, take(context, &mut observation)).await.unwrap_or(Err(Error::Timeout)),
             None => Ok(false),
@@ -69,7 +72,8 @@ pub(super) async fn compete(context: &Context, local: &Local, held: &watch::Send
 
 /// The cluster's ConfigMap and the available members, if this node is one of them in the cluster that the ConfigMap names.
 fn candidacy(context: &Context, local: &Local) -> Option<(ObjectReference, Vec<String>)> {
-    let (cluster, records) = (local.cluster.get()?, local.record.get()?);
+    let cluster = local.cluster.get()?;
+    let records = local.record.get()?;
     let record = records.values().find(|record| bootstrap::identity(record) == Some(&cluster.identity))?;
     let available: Vec<_> =
         cluster.members.iter().map(|it| it.name.clone()).filter(|name| is_available(&cluster, name)).collect();
@@ -81,7 +85,8 @@ fn candidacy(context: &Context, local: &Local) -> Option<(ObjectReference, Vec<S
 async fn take(context: &Context, observation: &mut Observation) -> Result<bool, Error> {
     let leases = context.within::<Lease>(None);
     // The cached view of a daemon that hangs stays as it was.
-    let (lease, cluster) = (leases.get_opt(NAME).await?, context.driver.daemon().cluster().await?);
+    let lease = leases.get_opt(NAME).await?;
+    let cluster = context.driver.daemon().cluster().await?;
     let fields = json!({
         "metadata": { "name": NAME },
         "spec": {
@@ -131,7 +136,8 @@ mod tests {
 
     #[test]
     fn lease_of_an_online_member_ends_when_it_is_not_renewed() {
-        let (mut observation, start) = (Observation::default(), Instant::now());
+        let mut observation = Observation::default();
+        let start = Instant::now();
         let results = [(0, "1"), (20, "2"), (34, "2"), (35, "2")].map(|(seconds, version)| {
             observation.may_take(start + Duration::from_secs(seconds), &lease("b", version), &cluster("abc"))
         });

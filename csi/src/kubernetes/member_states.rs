@@ -111,7 +111,8 @@ fn next_step(options: &Options, member: &MemberView, node: Option<&Node>) -> Opt
             attributes.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
         ));
     }
-    let (current, wanted) = (member.storage?, wanted_state(options, member, node)?);
+    let current = member.storage?;
+    let wanted = wanted_state(options, member, node)?;
     match wanted {
         _ if wanted == current || is_departing(member.storage) && !member.attributes.contains_key(EVACUATED) => None,
         // `restarting` ends neither an evacuation nor `attach-only`.
@@ -121,7 +122,8 @@ fn next_step(options: &Options, member: &MemberView, node: Option<&Node>) -> Opt
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
+    let cluster = caches.cluster.get()?;
+    let nodes = caches.nodes.get()?;
     let job = |member: &MemberView| {
         let node = nodes.get(&member.name);
         let step = next_step(&context.options, member, node)?;
@@ -179,7 +181,8 @@ mod tests {
 
     #[test]
     fn state_follows_the_node_through_reboots_scale_downs_and_its_deletion() {
-        let (options, mut member) = (options("--remove-deleted-nodes-after=600"), storing());
+        let options = options("--remove-deleted-nodes-after=600");
+        let mut member = storing();
         let cordoned = || Some(with(node("a"), "/spec/unschedulable", json!(true)));
         let tainted = |key| Some(with(node("a"), "/spec/taints", json!([{ "key": key, "effect": "NoSchedule" }])));
         for (node, is_online, expected) in [
@@ -213,7 +216,8 @@ mod tests {
 
     #[test]
     fn unselected_member_is_attach_only_before_the_selector_counts_as_applied() {
-        let (selector, mut member) = (options("--storage-node-label=disks=yes"), storing());
+        let selector = options("--storage-node-label=disks=yes");
+        let mut member = storing();
         assert!(wanted_attributes(&selector, &member, Some(&node("a"))).iter().all(|(name, _)| *name != SELECTOR));
         assert_eq!(settle(&selector, &mut member, Some(&node("a"))), [AttachOnly]);
         assert!(member.attributes.contains_key(SELECTOR));

@@ -83,7 +83,9 @@ fn check_replaceable(cluster: &ClusterView, storage: &StorageView, node: &str) -
 }
 
 pub(super) fn token_jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (pods, nodes, secrets) = (caches.pods.get()?, caches.nodes.get()?, caches.tokens.get()?);
+    let pods = caches.pods.get()?;
+    let nodes = caches.nodes.get()?;
+    let secrets = caches.tokens.get()?;
     let issued = secrets.values().next()?.data.iter().flatten().map(|(node, _)| node.as_str()).collect();
     let joining = joining(&*caches.cluster.get()?, &pods);
     let job = |name: &&str| {
@@ -124,7 +126,9 @@ impl Absences {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, absences: &mut Absences) -> Option<Vec<Job>> {
-    let (cluster, nodes, record) = (caches.cluster.get()?, caches.nodes.get()?, &caches.record);
+    let cluster = caches.cluster.get()?;
+    let nodes = caches.nodes.get()?;
+    let record = &caches.record;
     let drivers = caches.pods.get()?.values().filter(|pod| is_component(pod, "driver")).count();
     let size = drivers.max(cluster.members.len());
     let online: Vec<_> = cluster.members.iter().filter(|member| member.is_online).map(|member| &member.name).collect();
@@ -217,11 +221,14 @@ mod tests {
 
     #[test]
     fn member_is_removed_only_after_it_was_offline_and_without_its_node_for_the_delay() {
-        let (mut cluster, nodes) = (cluster("aBCD"), objects([node("b")]));
+        let mut cluster = cluster("aBCD");
+        let nodes = objects([node("b")]);
         for member in &mut cluster.members[..3] {
             member.attributes.insert(HAS_NODE.into(), "true".into());
         }
-        let (mut absences, now, delay) = (Absences::default(), Instant::now(), Duration::from_secs(60));
+        let mut absences = Absences::default();
+        let now = Instant::now();
+        let delay = Duration::from_secs(60);
         assert!(absences.update(now, &cluster, &nodes, delay).is_empty());
         assert_eq!(absences.update(now + delay, &cluster, &nodes, delay), ["c"]);
         absences.update(now + delay, &cluster, &objects([node("b"), node("c")]), delay);

@@ -136,7 +136,8 @@ fn is_joining(member: &MemberView, node: &Node) -> bool {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
+    let cluster = caches.cluster.get()?;
+    let nodes = caches.nodes.get()?;
     let bindings =
         Bindings { claims: caches.claims.get()?, volumes: caches.volumes.get()?, storage: caches.storage.get()? };
     let lost = cluster.members.iter().filter(|member| is_lost(member) && !context.options.ignore_node_loss);
@@ -150,7 +151,8 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
     let mut jobs: Vec<_> = lost.filter_map(|member| nodes.get(&member.name).map(|node| job(member, node))).collect();
     // A removed member has no driver that would end its taint.
     for (name, node) in nodes.iter().filter(|(name, node)| LOST.is_on(node) && member(&cluster, name).is_none()) {
-        let (context, name) = (Arc::clone(context), name.clone());
+        let context = Arc::clone(context);
+        let name = name.clone();
         jobs.push(Job::new(
             node.object_ref(&()),
             "UntaintFailed",
@@ -286,7 +288,8 @@ mod tests {
 
     #[test]
     fn refused_taint_keeps_only_a_pending_pod_on_a_ready_node() {
-        let (pending, unready) = (with(pod(), "/status", json!({})), with(node("a"), "/status", json!({})));
+        let pending = with(pod(), "/status", json!({}));
+        let unready = with(node("a"), "/status", json!({}));
         assert!(may_move_without_taint(&pod(), &node("a")));
         assert!(may_move_without_taint(&pending, &unready));
         assert!(!may_move_without_taint(&pending, &node("a")));

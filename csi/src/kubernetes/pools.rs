@@ -38,12 +38,15 @@ fn missing_nodes<'a>(pool: &CreatePool, cluster: &'a ClusterView, storage: &Stor
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, storage, pods) = (caches.cluster.get()?, caches.storage.get()?, caches.pods.get()?);
+    let cluster = caches.cluster.get()?;
+    let storage = caches.storage.get()?;
+    let pods = caches.pods.get()?;
     let mut jobs = Vec::new();
     for pool in &context.options.pools {
         let is_usable = |node: &&String| context.options.host_daemon || is_mounted(&pods, node, &pool.kind);
         for node in missing_nodes(pool, &cluster, &storage).into_iter().filter(is_usable) {
-            let (context, mut request) = (Arc::clone(context), pool.clone());
+            let context = Arc::clone(context);
+            let mut request = pool.clone();
             request.nodes = vec![node.clone()];
             let options = build!(ChangeOptions { if_not_exists: true });
             let work = async move { context.change(Action::CreatePool(request), options).await };

@@ -88,7 +88,8 @@ fn has_complete_volume(storage: &StorageView, claim: &PersistentVolumeClaim) -> 
 /// The request without its source, and the labels for it.
 fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(CreateVolumeRequest, Origin), Error> {
     check_supported(claim, class)?;
-    let (mut origin, mut parameters) = (Origin::of_claim(claim), class.parameters.clone().unwrap_or_default());
+    let mut origin = Origin::of_claim(claim);
+    let mut parameters = class.parameters.clone().unwrap_or_default();
     let fs_type = parameters.remove(FS_PARAMETER).unwrap_or_default();
     let access_type = if origin.volume_mode == "Block" {
         AccessType::Block(BlockVolume {})
@@ -148,7 +149,8 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (claims, volumes) = (caches.claims.get()?, caches.volumes.get()?);
+    let claims = caches.claims.get()?;
+    let volumes = caches.volumes.get()?;
     let online = caches.cluster.get()?.members.iter().filter(|member| member.is_online).count();
     let storage = caches.storage.get();
     let job = |claim: &PersistentVolumeClaim| {
@@ -163,7 +165,8 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
 async fn provision(context: Arc<Context>, claim: PersistentVolumeClaim) -> Result<(), Error> {
     let claims = context.within(claim.metadata.namespace.as_deref());
     let Some(claim) = read_again(&claims, &claim).await? else { return Ok(()) };
-    let (origin, volumes) = (Origin::of_claim(&claim), context.all::<PersistentVolume>());
+    let origin = Origin::of_claim(&claim);
+    let volumes = context.all::<PersistentVolume>();
     let name = origin.volume_name();
     let class =
         if origin.class.is_empty() { None } else { context.all::<StorageClass>().get_opt(&origin.class).await? };
@@ -206,7 +209,8 @@ fn may_succeed_elsewhere(error: &Error) -> bool {
 
 /// Lets the scheduler select another node. The claim is not due until Kubernetes then names its provisioner again.
 async fn reschedule(context: &Context, claim: &PersistentVolumeClaim) -> Result<(), Error> {
-    let (claims, failed) = (context.within(claim.metadata.namespace.as_deref()), annotation(claim, SELECTED_NODE));
+    let claims = context.within(claim.metadata.namespace.as_deref());
+    let failed = annotation(claim, SELECTED_NODE);
     if failed.is_some()
         && let Some(claim) = read_again(&claims, claim).await?.filter(|it| annotation(it, SELECTED_NODE) == failed)
     {
@@ -371,7 +375,8 @@ mod tests {
 
     #[test]
     fn clone_needs_a_source_that_owns_its_volume_and_has_the_same_mode() {
-        let (clone, volume) = (Origin::of_claim(&pending()), volume());
+        let clone = Origin::of_claim(&pending());
+        let volume = volume();
         let check = |path, value| check_source(&clone, &with(claim(), path, json!(value)), &volume);
         assert_eq!(check("/spec/volumeMode", "Filesystem").unwrap(), "pvc-c1");
         assert!(matches!(check("/spec/volumeMode", "Block"), Err(Error::VolumeMode(_))));

@@ -31,7 +31,8 @@ enum Step<'a> {
 }
 
 fn step(volume: &PersistentVolume) -> Option<Step<'_>> {
-    let (name, phase) = (handle(volume)?, volume.status.as_ref()?.phase.as_deref()?);
+    let name = handle(volume)?;
+    let phase = volume.status.as_ref()?.phase.as_deref()?;
     let policy = volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref();
     match phase {
         _ if is_deleted(volume) && !has_finalizer(volume, VOLUME_FINALIZER) => None,
@@ -85,8 +86,11 @@ fn orphans(
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (claims, volumes, storage) = (caches.claims.get()?, caches.volumes.get()?, caches.storage.get()?);
-    let (cluster, mut jobs) = (caches.cluster.get()?, Vec::new());
+    let claims = caches.claims.get()?;
+    let volumes = caches.volumes.get()?;
+    let storage = caches.storage.get()?;
+    let cluster = caches.cluster.get()?;
+    let mut jobs = Vec::new();
     for volume in volumes.values() {
         let Some(step @ (Step::Delete(name) | Step::Retain(name))) = &step(volume) else { continue };
         let work = reclaim(Arc::clone(context), volume.clone(), Arc::clone(&claims), Arc::clone(&volumes));
@@ -140,7 +144,8 @@ async fn reclaim(
 
 /// The reads are in the reverse order of the writes of `provision` and `reclaim`, so their work is not taken for a loss.
 async fn recover(context: Arc<Context>, origin: Origin) -> Result<(), Error> {
-    let (api, name) = (context.all::<PersistentVolume>(), origin.volume_name());
+    let api = context.all::<PersistentVolume>();
+    let name = origin.volume_name();
     let claim = context.within(Some(&origin.namespace)).get_opt(&origin.claim).await?;
     if is_provisioning(&origin, claim.as_ref()) || api.get_opt(&name).await?.is_some() {
         return Ok(());
@@ -192,8 +197,8 @@ mod tests {
     #[test]
     fn volume_that_another_object_names_is_kept() {
         assert!(check_unreferenced(&volume(), &objects([claim()]), &objects([volume()])).is_ok());
-        let (restored, twin) =
-            (with(claim(), "/metadata/uid", json!("c2")), with(volume(), "/metadata/name", json!("twin")));
+        let restored = with(claim(), "/metadata/uid", json!("c2"));
+        let twin = with(volume(), "/metadata/name", json!("twin"));
         assert!(check_unreferenced(&volume(), &objects([restored]), &objects([])).is_err());
         assert!(check_unreferenced(&volume(), &objects([]), &objects([twin])).is_err());
     }

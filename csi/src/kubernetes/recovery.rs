@@ -62,7 +62,9 @@ pub async fn print_backups(options: &BackupsOptions) -> Result<(), Error> {
 
 /// Returns the objects, and the wanted backups that are damaged. An older backup never takes the place of such a one.
 fn select<'a>(options: &BackupsOptions, stored: &'a [StoredBackup]) -> (Vec<Value>, Vec<&'a StoredBackup>) {
-    let (mut by_claim, mut items, mut unusable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+    let mut by_claim = BTreeMap::<_, Vec<_>>::new();
+    let mut items = Vec::new();
+    let mut unusable = Vec::new();
     for backup in stored {
         // A backup without a readable header belongs to the claim of the latest readable one in its directory.
         let directory = |it: &'a StoredBackup| it.location.rsplit_once('/').map(|parts| parts.0);
@@ -96,11 +98,13 @@ fn origin_of(backup: &StoredBackup) -> Option<Origin> {
 
 /// The policy is `Retain`, because the cluster that took the backup may still need it.
 fn objects(handle: &str, backup: &StoredBackup, origin: &Origin, with_claim: bool) -> Vec<Value> {
-    let (Origin { namespace, claim, .. }, id, version) = (origin, fingerprint(handle), format!("{GROUP}/v1"));
+    let Origin { namespace, claim, .. } = origin;
+    let id = fingerprint(handle);
+    let version = format!("{GROUP}/v1");
     let time = Timestamp::from_second(signed(backup.at)).unwrap_or_default().strftime("%Y%m%d-%H%M%S");
     let start: String = claim.chars().take(CLAIM_CHARACTERS_MAX).collect();
-    let (name, content) =
-        (format!("{}-{time}-{}", start.trim_end_matches('.'), &id[..6]), format!("shimai-backup-{id}"));
+    let name = format!("{}-{time}-{}", start.trim_end_matches('.'), &id[..6]);
+    let content = format!("shimai-backup-{id}");
     let mut objects = vec![
         json!({
             "apiVersion": version, "kind": "VolumeSnapshotContent", "metadata": { "name": content },

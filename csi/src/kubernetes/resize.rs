@@ -60,7 +60,8 @@ fn charge_for(claim: &PersistentVolumeClaim, size: i64) -> Value {
 
 fn step(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Step> {
     let status = claim.status.as_ref().filter(|_| handle(volume).is_some() && is_bound(claim, volume))?;
-    let (usable, size) = (bytes(status.capacity.as_ref()?.get("storage")).ok()?, capacity(volume).ok()?);
+    let usable = bytes(status.capacity.as_ref()?.get("storage")).ok()?;
+    let size = capacity(volume).ok()?;
     if bytes(requested_size(claim)).ok().is_none_or(|requested| requested > size) || charged(claim) > Some(size) {
         return Some(Step::Grow);
     }
@@ -87,7 +88,8 @@ fn status_before_growth(claim: &PersistentVolumeClaim) -> Value {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (claims, volumes) = (caches.claims.get()?, caches.volumes.get()?);
+    let claims = caches.claims.get()?;
+    let volumes = caches.volumes.get()?;
     let job = |claim: &PersistentVolumeClaim| {
         let volume = volumes.get(volume_name(claim)?)?;
         let step = step(claim, volume)?;
@@ -110,7 +112,8 @@ async fn resize(
 }
 
 async fn grow(context: &Context, mut claim: PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), Error> {
-    let (claims, name) = (context.within(claim.metadata.namespace.as_deref()), handle(volume).unwrap_or_default());
+    let claims = context.within(claim.metadata.namespace.as_deref());
+    let name = handle(volume).unwrap_or_default();
     let required_bytes = bytes(requested_size(&claim))?;
     if charged(&claim) < Some(required_bytes) {
         claim = update_status(&claims, &claim, status_before_growth(&claim)).await?;

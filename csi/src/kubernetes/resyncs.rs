@@ -24,7 +24,8 @@ fn is_resyncing(cluster: &ClusterView, node: &str) -> bool {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
+    let cluster = caches.cluster.get()?;
+    let nodes = caches.nodes.get()?;
     let outdated = nodes.iter().filter(|(name, node)| RESYNCING.is_on(node) != is_resyncing(&cluster, name));
     let job = |(name, node): (&String, &Node)| {
         let delay = if RESYNCING.is_on(node) { Duration::ZERO } else { SHORT_RESYNC };

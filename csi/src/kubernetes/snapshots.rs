@@ -90,9 +90,11 @@ fn step(content: &DynamicObject) -> Option<Step> {
 }
 
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
-    let (contents, storage) = (caches.snapshot_contents.get()?, caches.storage.get()?);
+    let contents = caches.snapshot_contents.get()?;
+    let storage = caches.storage.get()?;
     let job = |content: &DynamicObject| {
-        let (step, object) = (step(content)?, content.object_ref(&resource("VolumeSnapshotContent")));
+        let step = step(content)?;
+        let object = content.object_ref(&resource("VolumeSnapshotContent"));
         Some(Job::new(object, "SnapshotFailed", reconcile(Arc::clone(context), content.clone())).depends_on(step))
     };
     let mut jobs: Vec<_> = contents.values().filter_map(job).collect();

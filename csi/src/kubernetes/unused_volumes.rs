@@ -24,7 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
     local.cluster.get().filter(|it| is_online(it, &it.node))?;
-    let (node, context) = (local.node.get()?.values().next()?.object_ref(&()), Arc::clone(context));
+    let node = local.node.get()?.values().next()?.object_ref(&());
+    let context = Arc::clone(context);
     let work = async move {
         match release_unused(&context).await {
             // The kubelet's own call is running, or the daemon is restarting.

@@ -102,7 +102,9 @@ impl Driver {
             Ok::<_, ApiError>((cluster, volumes.remove(volume).unwrap_or_default()))
         };
         let send = async |migratable: bool, incoming: bool| {
-            let (volume, owner, will_format) = (volume.into(), Some(OWNER.into()), !is_migratable);
+            let volume = volume.into();
+            let owner = Some(OWNER.into());
+            let will_format = !is_migratable;
             let action =
                 Action::AttachVolume(build!(AttachVolume { volume, owner, will_format, migratable, incoming }));
             self.daemon().change(action, ChangeOptions::default()).await.map(|it| it.volume)
@@ -154,7 +156,8 @@ impl Driver {
 
     /// Ends the driver's attachment on any node. `force` fails a device that is in use.
     pub(crate) async fn detach_from(&self, volume: &str, node: &str, force: bool) -> Result<(), ApiError> {
-        let (node, owner) = (Some(node.into()), Some(OWNER.into()));
+        let node = Some(node.into());
+        let owner = Some(OWNER.into());
         let action = Action::DetachVolume(build!(DetachVolume { volume: volume.into(), node, owner, force }));
         self.daemon().change(action, build!(ChangeOptions { if_exists: true })).await.map(drop)
     }

@@ -30,7 +30,8 @@ impl Device {
         on_path("open the block device", link, |link| {
             let mut file = File::open(link)?;
             // The daemon removes the link before the device. If it is still there, the open device is the volume's.
-            let (metadata, path) = (file.metadata()?, link.canonicalize()?);
+            let metadata = file.metadata()?;
+            let path = link.canonicalize()?;
             if !metadata.file_type().is_block_device() || path.metadata()?.rdev() != metadata.rdev() {
                 return Err(io::Error::from(nix::errno::Errno::ENOTBLK));
             }

@@ -24,7 +24,8 @@ impl Driver {
         request: NodeExpandVolumeRequest,
     ) -> Result<NodeExpandVolumeResponse, Status> {
         request::required("volume_path", &request.volume_path)?;
-        let (range, volume) = (SizeRange::parse(request.capacity_range)?, request::volume(&request.volume_id)?);
+        let range = SizeRange::parse(request.capacity_range)?;
+        let volume = request::volume(&request.volume_id)?;
         self.exclusively("NodeExpandVolume", Subject::Mounts(volume.clone()), |driver| async move {
             let (record, _) = driver.find_at(&volume, &request.volume_path).await?;
             let attachment = driver.attachment(&volume).await?.filter(|it| it.id == record.attachment);
@@ -41,7 +42,8 @@ impl Driver {
     async fn wait_for_growth(&self, volume: &str, attachment: &Attachment, required: u64) -> Result<u64, Status> {
         let deadline = Instant::now() + GROWTH_TIMEOUT;
         loop {
-            let (size, found) = (self.daemon().volume(volume).await?.size, Device::open(&attachment.link).await?.size);
+            let size = self.daemon().volume(volume).await?.size;
+            let found = Device::open(&attachment.link).await?.size;
             let error = if size < required {
                 Status::out_of_range(format!("{volume} has only {size} bytes; call ControllerExpandVolume first"))
             } else if found < size {

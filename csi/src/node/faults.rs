@@ -85,7 +85,8 @@ impl Driver {
         if records.is_empty() {
             return Ok(Vec::new());
         }
-        let ((cluster, volumes), mut faulty) = (self.views().await?, Vec::new());
+        let (cluster, volumes) = self.views().await?;
+        let mut faulty = Vec::new();
         let table = mounts::table().await?;
         for (volume, record) in records {
             for (path, target) in &record.targets {
@@ -108,7 +109,8 @@ impl Driver {
 
     /// Probes the staging path, because the target may be read-only.
     async fn is_aborted(&self, volume: &str, record: &Record, target: &mounts::Mount) -> bool {
-        let (path, device) = (record.staging_path.clone(), target.device);
+        let path = record.staging_path.clone();
+        let device = target.device;
         let probe = self.exclusively("the check", Subject::Statistics(volume.into()), |_| async move {
             Ok(file_system::is_aborted(&path, device).await)
         });

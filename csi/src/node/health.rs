@@ -50,7 +50,8 @@ impl Driver {
     }
 
     async fn condition_at(&self, volume: &str, record: &Record, path: &Path) -> Result<VolumeCondition, Status> {
-        let (view, cluster) = (self.daemon().volume(volume).await?, self.daemon().cluster().await?);
+        let view = self.daemon().volume(volume).await?;
+        let cluster = self.daemon().cluster().await?;
         let fault = record.attachment_at(path).and_then(|id| Fault::of_device(&cluster, Some(&view), record, id));
         Ok(fault.map_or_else(|| condition(&view), |fault| abnormal(fault.message(volume))))
     }

@@ -59,7 +59,8 @@ pub(super) async fn run(command: &mut Command) -> Result<String, HostError> {
     let program = PathBuf::from(command.as_std().get_program());
     let ended = command.env("LC_ALL", "C").stdin(Stdio::null()).output().await;
     let ended = ended.map_err(|error| HostError::Io { verb: "run", path: program.clone(), error })?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    let stdout = String::from_utf8_lossy(&ended.stdout);
+    let stderr = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {
         return Ok(stdout.into());
     }

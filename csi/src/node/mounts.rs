@@ -122,7 +122,8 @@ pub(super) async fn bind_read_only(source: &Path, scratch: &Path, target: &Path)
 
 fn parse_line(line: &str) -> Option<Mount> {
     let (mount, file_system) = line.split_once(" - ")?;
-    let (mut mount, mut file_system) = (mount.split(' '), file_system.split(' '));
+    let mut mount = mount.split(' ');
+    let mut file_system = file_system.split(' ');
     let (major, minor) = mount.nth(2)?.split_once(':')?;
     Some(Mount {
         device: makedev(major.parse().ok()?, minor.parse().ok()?),
@@ -162,7 +163,8 @@ mod tests {
     #[test]
     fn line_with_escapes_and_optional_fields_is_parsed() {
         let line = r"40 25 7:3 / /a\040-\040b\134040 ro shared:1 master:2 - ext4 /dev/loop3 rw,errors=remount-ro";
-        let (path, kind) = (r"/a - b\040".into(), Some(FileSystem::Ext4));
+        let path = r"/a - b\040".into();
+        let kind = Some(FileSystem::Ext4);
         assert_eq!(parse_line(line), Some(Mount { path, device: makedev(7, 3), kind, has_file_labels: false }));
     }
 

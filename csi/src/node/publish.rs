@@ -26,7 +26,8 @@ impl Driver {
         }
         let path = request::path("staging_target_path", &request.staging_target_path)?;
         self.exclusively("NodePublishVolume", Subject::Mounts(volume.clone()), |driver| async move {
-            let (path, target) = (mounts::resolve(&path).await?, mounts::resolve(&target).await?);
+            let path = mounts::resolve(&path).await?;
+            let target = mounts::resolve(&target).await?;
             let staging = Staging { driver: &driver, volume: &volume, path: &path, capability: &capability };
             driver.check_publishable(&staging, &target).await?;
             driver.bind_target(&staging, &target, capability.is_read_only).await
@@ -86,7 +87,8 @@ impl Driver {
     }
 
     async fn check_publishable(&self, staging: &Staging<'_>, target: &Path) -> Result<(), Status> {
-        let (volume, record) = (staging.volume, self.records().load(staging.volume).await?);
+        let volume = staging.volume;
+        let record = self.records().load(staging.volume).await?;
         if record.is_none() && mounts::at(staging.path).await?.is_none() {
             return self.daemon().volume(volume).await.and(Err(not_staged(volume)));
         }
@@ -122,7 +124,8 @@ impl Driver {
         // The kubelet does not stage again for a pod that replaces one whose device has failed. This does not wait for the
         // cluster, because the old pod needs the lock to unpublish.
         let (mut record, attachment) = staging.ensure(Instant::now()).await?;
-        let (volume, wanted) = (staging.volume, Target { attachment: attachment.id, is_read_only });
+        let volume = staging.volume;
+        let wanted = Target { attachment: attachment.id, is_read_only };
         let earlier = record.targets.insert(target.into(), wanted);
         if mounts::at(target).await?.is_some() {
             let message = format!("{} has another volume or other settings; unpublish it first", target.display());

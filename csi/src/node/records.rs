@@ -75,7 +75,8 @@ impl Records {
     }
 
     pub(super) async fn save(&self, volume: &str, record: &Record) -> Result<(), HostError> {
-        let (directory, json) = (self.directory.clone(), serde_json::to_vec(record));
+        let directory = self.directory.clone();
+        let json = serde_json::to_vec(record);
         on_path("write", &self.file(volume), move |file| {
             let temporary = file.with_extension("new");
             fs::create_dir_all(directory)?;

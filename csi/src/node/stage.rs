@@ -101,7 +101,8 @@ impl Staging<'_> {
     /// Stages the volume unless it is staged and works. It waits for the cluster until `deadline`.
     pub(super) async fn ensure(&self, deadline: Instant) -> Result<(Record, Attachment), Status> {
         let Self { driver, volume, path, .. } = *self;
-        let (current, mount) = (self.current_attachment(deadline).await?, mounts::at(path).await?);
+        let current = self.current_attachment(deadline).await?;
+        let mount = mounts::at(path).await?;
         let earlier = match (driver.records().load(volume).await?, &mount) {
             (None, Some(mount)) => Some(self.adopt(mount, current.as_ref()).await?),
             (earlier, _) => earlier,
@@ -160,7 +161,8 @@ impl Staging<'_> {
     }
 
     fn check_compatible(&self, record: &Record, mount: Option<&mounts::Mount>) -> Result<(), Status> {
-        let (volume, staged) = (self.volume, record.staging_path.display());
+        let volume = self.volume;
+        let staged = record.staging_path.display();
         if record.staging_path != self.path {
             return Err(Status::failed_precondition(format!("{volume} is staged at {staged}; unstage it first")));
         }

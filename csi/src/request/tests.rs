@@ -36,7 +36,8 @@ proptest! {
 
     #[test]
     fn different_names_get_different_valid_handles(first in NAMES, second in NAMES) {
-        let (one, other) = (catalog_name(&first), catalog_name(&second));
+        let one = catalog_name(&first);
+        let other = catalog_name(&second);
         prop_assert_eq!(one == other, first == second);
         // A caller may choose the hashed form of another name.
         prop_assert_eq!(catalog_name(&one) == one, first == one);
@@ -56,7 +57,8 @@ proptest! {
         match Parameters::parse(&given) {
             Ok(parsed) => {
                 prop_assert!((1..=5).contains(&parsed.copies()));
-                let (copies, options) = (parsed.copies().to_string(), parsed.options());
+                let copies = parsed.copies().to_string();
+                let options = parsed.options();
                 for (name, value) in &given {
                     let effect = match name.as_str() {
                         "copies" => Some(&copies),

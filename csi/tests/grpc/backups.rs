@@ -74,7 +74,8 @@ impl Machine {
 
 #[tokio::test]
 async fn backup_keeps_its_instant_when_the_uploader_dies_and_survives_the_deletion_of_earlier_ones() {
-    let ((switch, mut machines), objects) = (cluster::<3>().await, TempDir::new().unwrap());
+    let (switch, mut machines) = cluster::<3>().await;
+    let objects = TempDir::new().unwrap();
     let mut s3 = start_target(&switch, &machines, &objects, &[]);
     let [uploader, other, user] = &mut machines;
     user.create(CreateVolumeRequest { capacity_range: at_least(8 * MIB), ..new_volume("data", "block", 3) })
@@ -124,10 +125,12 @@ async fn backup_keeps_its_instant_when_the_uploader_dies_and_survives_the_deleti
 
 #[tokio::test]
 async fn another_cluster_finds_an_encrypted_backup_and_serves_it_only_when_it_is_whole() {
-    let ((switch, machines), objects) = (cluster::<1>().await, TempDir::new().unwrap());
+    let (switch, machines) = cluster::<1>().await;
+    let objects = TempDir::new().unwrap();
     let [old] = &machines;
     assert!(old.succeeds("command -v age-keygen"), "age-keygen is missing; install the package age");
-    let (identity, key) = (old.sh("age-keygen | tee ~/key"), old.sh("age-keygen -y ~/key"));
+    let identity = old.sh("age-keygen | tee ~/key");
+    let key = old.sh("age-keygen -y ~/key");
     let mut s3 = start_target(&switch, &machines, &objects, &[&key]);
     old.create(new_volume("data", "ext4", 1)).await.unwrap();
     old.sh("shimai volume set data --label kubernetes/namespace=shop --label kubernetes/claim=orders");
@@ -145,7 +148,8 @@ async fn another_cluster_finds_an_encrypted_backup_and_serves_it_only_when_it_is
     drop((s3, machines, switch));
 
     let (switch, machines) = cluster::<1>().await;
-    let (mut s3, [new]) = (start_target(&switch, &machines, &objects, &[]), &machines);
+    let mut s3 = start_target(&switch, &machines, &objects, &[]);
+    let [new] = &machines;
     let printed: Value = new.sh(concat!(env!("CARGO_BIN_EXE_shimai-csi"), " backups vault")).parse().unwrap();
     assert_eq!(printed["items"][0]["spec"]["source"]["snapshotHandle"], newest.snapshot_id);
     let request = new_clone("restored", "ext4", &newest.snapshot_id);

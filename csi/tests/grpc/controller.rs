@@ -190,7 +190,8 @@ async fn clone_has_the_defaults_of_its_own_class() {
     machine.sh("echo one | dd of=/srv/data conv=fsync");
     machine.create(new_clone("twin", "block", "data")).await.unwrap();
     machine.create(new_volume("blank", "block", 1)).await.unwrap();
-    let (twin, blank) = (machine.view("twin").await, machine.view("blank").await);
+    let twin = machine.view("twin").await;
+    let blank = machine.view("blank").await;
     assert_eq!((twin.pool, twin.options), (blank.pool, blank.options));
     machine.mount("twin", "block").await.unwrap();
     assert_eq!(machine.sh("head -c 3 /srv/twin"), "one");

@@ -125,7 +125,8 @@ impl Machine {
     pub(crate) async fn boot(&mut self, switch: &Switch) {
         let options = ["--net", "--mount", "--pid", "--fork", "--mount-proc"];
         let pid = self.namespaces.insert(Namespaces::new(&options, BOOT)).0.id();
-        let (number, mut plug) = (self.number, switch.0.enter());
+        let number = self.number;
+        let mut plug = switch.0.enter();
         let link = format!("ip link add v{pid} up master br0 type veth peer name eth0 netns {pid}");
         assert!(plug.args(link.split(' ')).status().unwrap().success());
         self.sh(&format!(

@@ -15,7 +15,8 @@ pub(crate) struct S3Server {
 impl S3Server {
     /// Starts the server in the namespace of `process`. The bucket has the objects that `download` has left in `directory`.
     pub(crate) fn start(process: u32, address: &str, directory: &Path) -> Self {
-        let (root, log) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), directory.join("log"));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let log = directory.join("log");
         let installed = Command::new(root.join("tests/tools/s3/install")).status().unwrap();
         assert!(installed.success(), "cannot install moto, which needs the package python3-pip");
         let mut command = Command::new("nsenter");

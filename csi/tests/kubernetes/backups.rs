@@ -46,7 +46,8 @@ fn postgresql_returns_from_s3_after_etcd_and_all_nodes_are_destroyed() {
     scenario(|| {
         let objects = TempDir::new().unwrap();
         age_keygen("-o", &objects);
-        let (mut s3, database) = (add_target(&objects), Postgres::start());
+        let mut s3 = add_target(&objects);
+        let database = Postgres::start();
         database.commit_rows();
         thread::scope(|scope| {
             scope.spawn(bind_snapshots);

@@ -49,7 +49,8 @@ fn ten_lost_nodes() {
     scenario(|| {
         let writer = Writer::start("data", "shimai", &daemons::leader().node);
         let round = |_| {
-            let (leader, last) = (daemons::leader().node, writer.next_write());
+            let leader = daemons::leader().node;
+            let last = writer.next_write();
             let start = Instant::now();
             cluster(&format!("off {}", last.node));
             let time = writer.write_after_restart(&last).at - start;

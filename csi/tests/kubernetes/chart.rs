@@ -51,7 +51,8 @@ fn reinstallation_finds_the_data_even_without_the_namespace() {
         apply(&[new_claim("data", "shimai"), new_pod("first", "data", "alpha")]);
         exec("first", "echo kept >/data/file");
         kubectl("delete pod first");
-        let (identity, before) = (daemons::leader().identity, disks());
+        let identity = daemons::leader().identity;
+        let before = disks();
         for deletes_namespace in [false, true] {
             wait_until("the volume is detached", || daemons::leader().attachments.is_empty());
             helm("uninstall shimai");
@@ -99,7 +100,8 @@ fn new_node_joins_serves_a_volume_without_a_copy_and_leaves_when_deleted() {
 fn node_that_has_lost_its_state_rejoins_and_gets_its_copy_back() {
     scenario(|| {
         let writer = Writer::start("data", "shimai", "bravo");
-        let (identity, before) = (daemons::leader().identity, disks().len());
+        let identity = daemons::leader().identity;
+        let before = disks().len();
         cluster("off alpha");
         std::fs::remove_dir_all(directory().join("alpha/lib/shimai")).unwrap();
         cluster("boot alpha");

@@ -57,7 +57,8 @@ fn cut_off_pod_gets_errors_and_its_node_is_usable_after_it_returns() {
 fn new_pod_avoids_a_node_whose_copy_is_resyncing() {
     scenario(|| {
         let writer = Writer::start("data", "shimai", "bravo");
-        let (last, volume) = (writer.next_write(), bound_volume("data"));
+        let last = writer.next_write();
+        let volume = bound_volume("data");
         let set_rate = |rate| {
             kubectl(&format!(
                 "exec --namespace=shimai daemonset/shimai-csi -- shimai volume set {volume} c-max-rate={rate}"
@@ -85,7 +86,8 @@ fn pod_that_has_opted_out_or_has_no_controller_waits_for_its_node() {
         api::wait_until_running("bare");
         kubectl("annotate pvc/data csi.shimai/node-loss=ignore");
         let uids = || ["data-0", "bare"].map(|name| api::pod(name)["metadata"]["uid"].take());
-        let (last, before) = (writer.next_write(), uids());
+        let last = writer.next_write();
+        let before = uids();
         cluster("off charlie");
         wait_for_event("data-0", "NodeLost", "csi.shimai/node-loss");
         wait_for_event("bare", "NodeLost", "no controller");
@@ -101,7 +103,8 @@ fn no_pod_moves_if_the_chart_turns_that_off() {
     scenario(|| {
         lab::upgrade("--set nodeLoss.enabled=false");
         let writer = Writer::start("data", "shimai", "alpha");
-        let (last, before) = (writer.next_write(), api::pod("data-0"));
+        let last = writer.next_write();
+        let before = api::pod("data-0");
         cluster("off alpha");
         wait_until("Kubernetes notices the loss", || has_taint("alpha", "node.kubernetes.io/unreachable"));
         assert_eq!(api::pod("data-0")["metadata"]["uid"], before["metadata"]["uid"]);

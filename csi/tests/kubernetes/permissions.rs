@@ -44,7 +44,8 @@ fn check_nodes() {
 }
 
 fn check_pods() {
-    let (pods, template) = (format!("{OURS}/pods"), format!("{OURS}/podtemplates/shimai-guard"));
+    let pods = format!("{OURS}/pods");
+    let template = format!("{OURS}/podtemplates/shimai-guard");
     let guard = with(get(&template)["template"].take(), "/metadata/name", "shimai-guard-new");
     let guard = with(guard, "/spec/nodeName", "new");
     let containers = |pointer, value| json!([with(guard["spec"]["containers"][0].clone(), pointer, value)]);
@@ -77,7 +78,8 @@ fn check_volumes() {
         "spec": { "capacity": { "storage": "1Mi" }, "accessModes": ["ReadWriteOnce"] },
     });
     let ours = with(volume.clone(), "/spec/csi", json!({ "driver": "csi.shimai", "volumeHandle": "other" }));
-    let (foreign, path) = (with(volume, "/spec/hostPath/path", "/srv"), "/api/v1/persistentvolumes");
+    let foreign = with(volume, "/spec/hostPath/path", "/srv");
+    let path = "/api/v1/persistentvolumes";
     let secret = json!({ "namespace": "default", "name": "other" });
     check("POST", path, &ours, "");
     check("POST", path, &with(ours, "/spec/csi/nodePublishSecretRef", secret), "name a Secret");

@@ -27,7 +27,8 @@ fn postgresql_keeps_its_rows_while_all_nodes_are_replaced_and_one_address_is_reu
     lab::last_scenario_of_cluster(|| {
         lab::upgrade("--set removeDeletedNodesAfterSeconds=1");
         let database = Postgres::start();
-        let (volume, identity) = (bound_volume(CLAIM), daemons::leader().identity);
+        let volume = bound_volume(CLAIM);
+        let identity = daemons::leader().identity;
         let mut old_nodes = running_nodes();
         let mut replace = |steps: &dyn Fn(&str)| {
             // The database's node goes first.

@@ -53,7 +53,8 @@ fn pod_with_a_single_copy_restarts_on_its_node_after_ext4_aborts() {
             all.iter().filter(|it| it["storageClassName"] == "local-one").count() == 3
         });
         let writer = Writer::start("data", "local-one", "bravo");
-        let (last, volume) = (writer.next_write(), bound_volume("data"));
+        let last = writer.next_write();
+        let volume = bound_volume("data");
         assert_eq!(daemons::volume(&volume).copies[0].node, "bravo");
         let abort = "findmnt -rno TARGET | grep /globalmount$ | xargs mount -o remount,abort || :";
         try_cluster(&["on", "bravo", "sh", "-c", abort], "").unwrap();

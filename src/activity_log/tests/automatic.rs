@@ -37,7 +37,8 @@ impl Fixture {
     }
 
     fn write(&mut self, first: u32, count: u32) {
-        let (first, last) = (ExtentIndex(first), ExtentIndex(first + count - 1));
+        let last = ExtentIndex(first + count - 1);
+        let first = ExtentIndex(first);
         self.log.begin(0, first, last);
         self.write_records();
         self.log.complete(first, last);
@@ -68,7 +69,8 @@ impl Fixture {
 
 #[test]
 fn ring_describes_every_hot_extent_while_the_table_grows_evicts_and_retires() {
-    let (mut fixture, mut random) = (Fixture::new(4), fastrand::Rng::with_seed(1));
+    let mut fixture = Fixture::new(4);
+    let mut random = fastrand::Rng::with_seed(1);
     for step in 0..300 {
         fixture.write(random.u32(0..20_000), random.u32(1..=64));
         if step > 150 && step % 3 == 0 {
@@ -161,7 +163,8 @@ fn busy_volume_keeps_at_most_16_gib_for_more_than_a_minute() {
 /// The hour begins with an empty log, and the records that only retire extents count too.
 #[test]
 fn twenty_random_writes_a_second_over_8_gib_rarely_need_a_record() {
-    let (mut fixture, mut random) = (Fixture::new(8), fastrand::Rng::with_seed(1));
+    let mut fixture = Fixture::new(8);
+    let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..60 * MINUTE_TICKS {
         (0..20 * TICK.as_secs()).for_each(|_| fixture.write_block(random.u64(..2048 * EXTENT_BLOCKS)));
         fixture.tick();

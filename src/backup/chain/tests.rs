@@ -84,7 +84,8 @@ fn replaced_block_that_fails_its_decryption_leaves_the_chain_restorable() {
 
     use crate::encryption::{Identities, encrypt};
 
-    let (key, mut file) = (age::x25519::Identity::generate(), Vec::new());
+    let key = age::x25519::Identity::generate();
+    let mut file = Vec::new();
     let mut writer = encrypt(&[key.to_public().to_string()], &mut file).unwrap();
     writer.write_all(&image(1, &CLUSTERS)).unwrap();
     writer.finish().unwrap();

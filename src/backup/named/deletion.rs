@@ -29,7 +29,9 @@ pub(crate) fn delete(directory: &BackupDirectory, snapshot: &str) -> Result<()> 
 
 /// The marked backups that no unmarked one may be based on, the newest first.
 fn unneeded(inventory: &Inventory) -> Vec<BackupId> {
-    let (contents, mut kept, mut unneeded) = (&inventory.contents, BTreeSet::new(), Vec::new());
+    let contents = &inventory.contents;
+    let mut kept = BTreeSet::new();
+    let mut unneeded = Vec::new();
     for id in contents.all().rev() {
         // The parent of an unfinished or unreadable backup is unknown.
         let may_need = |next| inventory.get(next).is_none_or(|it| it.label.parent == id.tag.map(|tag| tag.checkpoint));

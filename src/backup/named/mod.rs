@@ -79,7 +79,8 @@ pub(super) fn perform(
     open: &OpenCheckpoint,
     report: &dyn Fn(Output),
 ) -> Result<()> {
-    let (location, snapshot) = (Location::parse(&job.directory)?, job.snapshot.as_deref().unwrap_or_default());
+    let location = Location::parse(&job.directory)?;
+    let snapshot = job.snapshot.as_deref().unwrap_or_default();
     let directory = || BackupDirectory::open(location.join(&job.resource));
     match task {
         Task::List => list(&location, report),
@@ -117,7 +118,8 @@ fn upload(
 
 /// The attempts to upload a snapshot that are not marked as deleted. Two nodes may have finished one each.
 fn attempts(directory: &BackupDirectory, snapshot: &str) -> Result<Vec<BackupId>> {
-    let (contents, mut found) = (directory.contents()?, Vec::new());
+    let contents = directory.contents()?;
+    let mut found = Vec::new();
     for id in contents.all().filter(|id| has_hash_of(*id, snapshot) && !contents.is_deleted(*id)) {
         let header = if contents.is_finished(id) { directory.any_header(id)? } else { None };
         if header.and_then(|it| it.description).is_none_or(|it| it.snapshot.as_deref() == Some(snapshot)) {
@@ -129,7 +131,8 @@ fn attempts(directory: &BackupDirectory, snapshot: &str) -> Result<Vec<BackupId>
 
 /// The finished backup of a snapshot; if possible, one that has its chain.
 pub(crate) fn find(directory: &BackupDirectory, snapshot: &str) -> Result<Option<BackupId>> {
-    let (contents, mut finished) = (directory.contents()?, attempts(directory, snapshot)?);
+    let contents = directory.contents()?;
+    let mut finished = attempts(directory, snapshot)?;
     finished.retain(|id| contents.is_finished(*id));
     for id in &finished {
         if has_chain(directory, *id)? {

@@ -16,14 +16,16 @@ pub(super) fn fill(
     volume: &NewVolume,
     report: &dyn Fn(Output),
 ) -> Result<()> {
-    let (name, mut backup) = (&volume.name, open(directory, snapshot, volume)?);
+    let name = &volume.name;
+    let mut backup = open(directory, snapshot, volume)?;
     let status = daemon.status(name)?.volumes.pop().context("it is not exported")?;
     ensure!(
         matches!(&backup.volumes[..], [only] if only.bytes <= status.size_sectors * 512),
         "the backup does not fit into {name}; create a larger volume"
     );
     let permit = backup.permit_for_new_volume(&|warning| report(Output::Note(warning.into())))?;
-    let (new_volume, awaits_format) = (Some(volume.id), backup.description.awaits_format);
+    let new_volume = Some(volume.id);
+    let awaits_format = backup.description.awaits_format;
     let summary = BackupSummary { new_volume, awaits_format, ..backup.summary.clone() };
     let id = daemon.step(name, Step::Begin(summary.clone()))?.id;
     let id = id.with_context(|| format!("{name} was restored or replaced in the meantime"))?;

@@ -111,7 +111,8 @@ fn unlabelled_chain_is_deleted_only_if_a_later_backup_has_joined_its_series() {
 #[test]
 fn backups_of_another_volume_do_not_count_and_make_the_latest_ambiguous() {
     let [own, other] = [1, 2].map(|id| identity("lab", Some(id), &[]));
-    let (own_chain, other_chain) = ((1, Some(Origin::new(1, &own))), (2, Some(Origin::new(3, &other))));
+    let own_chain = (1, Some(Origin::new(1, &own)));
+    let other_chain = (2, Some(Origin::new(3, &other)));
     let backups = Backups::new(&[own_chain.clone(), own_chain.clone(), other_chain, own_chain]);
     assert_eq!(backups.keep(2, &own, &[]), [2, 3, 4, 5]);
     let error = check_latest_is_unambiguous(&backups.dir).unwrap_err().to_string();
@@ -253,7 +254,8 @@ fn foreign_file_keeps_only_its_own_chain_and_the_index_of_a_file_server_keeps_no
 
 #[test]
 fn chain_in_a_directory_stays_while_a_restore_has_marked_it() {
-    let (own, marker) = (identity("lab", Some(1), &[]), RestoreMarker { backup: BackupId::untagged(2), random: 7 });
+    let own = identity("lab", Some(1), &[]);
+    let marker = RestoreMarker { backup: BackupId::untagged(2), random: 7 };
     let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
     backups.dir.store.markers().mark_restoring(marker).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);

@@ -112,7 +112,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(settings: Settings, transport: Transport, renewal: Renewal) -> anyhow::Result<Self> {
-        let (credentials, outage) = (Mutex::new(settings.credentials.load()?), OnceLock::new());
+        let credentials = Mutex::new(settings.credentials.load()?);
+        let outage = OnceLock::new();
         let (has_had_reply, has_had_success) = Default::default();
         Ok(Self { settings, transport, credentials, renewal, has_had_reply, has_had_success, outage })
     }
@@ -126,7 +127,9 @@ impl Client {
     }
 
     fn retry(&self, call: &Call<'_>) -> Result<Reply, S3Error> {
-        let (mut count, mut pause, mut first_failure) = (1, self.settings.first_pause, None);
+        let mut count = 1;
+        let mut pause = self.settings.first_pause;
+        let mut first_failure = None;
         // The program that renews the token may be late.
         let awaits_token = self.has_had_success.load(Ordering::Relaxed) && self.can_renew();
         loop {
@@ -191,7 +194,8 @@ impl Client {
     pub(super) fn list(&self, prefix: &str, delimiter: Option<&str>) -> Result<BTreeMap<String, StoredFile>, S3Error> {
         let mut call = Call::new(Method::GET, "").query("list-type", "2").query("prefix", prefix);
         call.query.extend(delimiter.map(|it| ("delimiter", it.into())));
-        let (mut found, mut tokens) = (BTreeMap::new(), BTreeSet::new());
+        let mut found = BTreeMap::new();
+        let mut tokens = BTreeSet::new();
         loop {
             let reply = self.send(&call)?;
             let page = parse_page(reply.text(), reply.now()).ok_or(S3Error::InvalidReply)?;

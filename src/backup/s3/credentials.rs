@@ -45,7 +45,8 @@ impl Source {
 async fn run(line: &str) -> Result<Credentials> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let (mut child, mut output) = (command.kill_on_drop(true).spawn().context("credential_process")?, Vec::new());
+    let mut child = command.kill_on_drop(true).spawn().context("credential_process")?;
+    let mut output = Vec::new();
     child.stdout.take().expect("it is piped").take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await?;
     let status = child.wait().await?;
     ensure!(status.success(), "credential_process has failed ({status}); run it by hand to see why");

@@ -62,7 +62,8 @@ impl Download {
 
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (start, shared) = (self.position, Rc::clone(&self.window));
+        let start = self.position;
+        let shared = Rc::clone(&self.window);
         let window = &mut *shared.borrow_mut();
         if start >= self.size {
             return Ok(0);

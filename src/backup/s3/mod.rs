@@ -58,8 +58,10 @@ pub(super) fn open(bucket: &str, prefix: &str) -> Result<Box<dyn Store>> {
 }
 
 fn connect(bucket: &str) -> Result<Client> {
-    let (settings, bucket) = (Settings::find(bucket)?, bucket.to_owned());
-    let (http, url) = (HttpClient::new(&settings.url, settings.ca_bundle.as_deref())?, settings.url.clone());
+    let settings = Settings::find(bucket)?;
+    let bucket = bucket.to_owned();
+    let http = HttpClient::new(&settings.url, settings.ca_bundle.as_deref())?;
+    let url = settings.url.clone();
     let renew = move || {
         let current = Settings::find(&bucket)?;
         ensure!(current.url == url, "the S3 endpoint was changed in the meantime; repeat the command");

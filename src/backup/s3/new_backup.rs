@@ -52,7 +52,8 @@ impl Write for Uploads<'_> {
 
 impl NewBackup for Uploads<'_> {
     fn start_file(&mut self, kind: FileKind, bytes_max: u64) -> Result<()> {
-        let (key, is_image) = (self.new_key(self.id, kind), !matches!(kind, FileKind::Volume(_, HEADER)));
+        let key = self.new_key(self.id, kind);
+        let is_image = !matches!(kind, FileKind::Volume(_, HEADER));
         self.current = Some(Upload::new(Arc::clone(&self.store.client), key, is_image, bytes_max));
         Ok(())
     }

@@ -72,7 +72,8 @@ impl Settings {
         if named[1].is_none() && shimai_io::files::first_file([SYSTEM_FILE.into()])?.is_some() {
             files = [None, Some(SYSTEM_FILE.into())];
         }
-        let (mut profiles, mut warnings) = (Profiles::new(), Vec::new());
+        let mut profiles = Profiles::new();
+        let mut warnings = Vec::new();
         for (named, default) in named.into_iter().zip(files) {
             let Some(path) = named.clone().or(default) else { continue };
             let is_optional = |kind| {
@@ -153,7 +154,8 @@ impl Profile<'_> {
     }
 
     fn credentials(&mut self) -> Result<Source> {
-        let (stored, process) = (KEY_NAMES.map(|name| self.take(&[], name)), self.take(&[], "credential_process"));
+        let stored = KEY_NAMES.map(|name| self.take(&[], name));
+        let process = self.take(&[], "credential_process");
         // The parts of a key must come from one source.
         match (KEY_NAMES.map(|name| (self.variable)(&name.to_ascii_uppercase())), stored, process) {
             ([Some(key), Some(secret), token], ..) => return Ok(Source::Variables(Credentials { key, secret, token })),
@@ -217,7 +219,9 @@ impl Profile<'_> {
 
 /// Warns if every user can read a secret key, and fails if another user can choose the program that this one runs.
 fn check_permissions(path: &Path, text: &str, warnings: &mut Vec<String>) -> Result<()> {
-    let (metadata, file, mut profiles) = (path.metadata()?, path.display(), Profiles::new());
+    let metadata = path.metadata()?;
+    let file = path.display();
+    let mut profiles = Profiles::new();
     parse_profiles(text, &mut profiles)?;
     let has = |name: &str| profiles.values().any(|profile| profile.contains_key(name));
     if has(KEY_NAMES[1]) && metadata.mode() & 0o004 != 0 {
@@ -236,7 +240,8 @@ fn check_permissions(path: &Path, text: &str, warnings: &mut Vec<String>) -> Res
 
 /// Adds the settings of a file to `profiles`. Those before the first section belong to `default`, so a file of variables works too.
 pub(crate) fn parse_profiles(text: &str, profiles: &mut Profiles) -> Result<()> {
-    let (mut profile, mut is_other_service) = ("default", false);
+    let mut profile = "default";
+    let mut is_other_service = false;
     for (number, line) in key_file::lines(text) {
         if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             profile = section.trim().trim_start_matches("profile ").trim();
@@ -245,7 +250,8 @@ pub(crate) fn parse_profiles(text: &str, profiles: &mut Profiles) -> Result<()> 
         }
         let (name, value) = line.trim_start_matches("export ").split_once(['=', ':']).unwrap_or_default();
         ensure!(!name.is_empty(), "line {number} is neither [PROFILE] nor NAME = VALUE");
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         let name = if KEY_NAMES.contains(&name.as_str()) {
             &name
         } else {
@@ -312,7 +318,8 @@ mod tests {
 
     #[test]
     fn readable_key_is_a_warning_and_a_changeable_program_an_error() {
-        let (file, process) = (tempfile::NamedTempFile::new().unwrap(), "credential_process = true");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let process = "credential_process = true";
         for (text, mode, expected) in
             [(FILE, 0o640, Some(0)), (FILE, 0o644, Some(1)), (process, 0o644, Some(0)), (process, 0o660, None)]
         {

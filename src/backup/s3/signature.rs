@@ -29,7 +29,8 @@ pub(super) fn sign(
 ) -> io::Result<Request<Bytes>> {
     let digits: String = date(now).chars().filter(char::is_ascii_digit).collect();
     let (day, time_of_day) = digits.split_at(8);
-    let (time, scope) = (format!("{day}T{time_of_day}Z"), [day, region, "s3", "aws4_request"]);
+    let time = format!("{day}T{time_of_day}Z");
+    let scope = [day, region, "s3", "aws4_request"];
     let is_hashed = call.body.len() <= HASHED_BYTES_MAX || !call.headers.contains_key("content-md5");
     let payload = if is_hashed { hex::encode(Sha256::digest(&call.body)) } else { "UNSIGNED-PAYLOAD".into() };
 
@@ -49,7 +50,8 @@ pub(super) fn sign(
     let canonical = [call.method.as_str(), &path, &query, &lines, &names, &payload].join("\n");
     let text = [ALGORITHM, &time, &scope.join("/"), &hex::encode(Sha256::digest(canonical))].join("\n");
     let key = scope.iter().fold(format!("AWS4{}", credentials.secret).into_bytes(), |key, part| hmac(&key, part));
-    let (signature, scope) = (hex::encode(hmac(&key, &text)), scope.join("/"));
+    let signature = hex::encode(hmac(&key, &text));
+    let scope = scope.join("/");
     let fields = format!("Credential={}/{scope},SignedHeaders={names},Signature={signature}", credentials.key);
     headers.insert("authorization", [ALGORITHM, &fields].join(" "));
     if matches!(call.method, Method::PUT | Method::POST) {
@@ -72,7 +74,8 @@ mod tests {
 
     #[test]
     fn signature_matches_the_example_of_aws() {
-        let (key, secret) = ("AKIAIOSFODNN7EXAMPLE".into(), "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into());
+        let key = "AKIAIOSFODNN7EXAMPLE".into();
+        let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into();
         let call = Call::new(Method::GET, "test.txt").header("range", "bytes=0-9");
         let url = "https://examplebucket.s3.amazonaws.com/".parse().unwrap();
         let request = sign(&call, &url, "us-east-1", &Credentials { key, secret, token: None }, 1_369_353_600).unwrap();

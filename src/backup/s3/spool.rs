@@ -24,7 +24,8 @@ impl Spool {
     pub(super) fn create(bytes: u64) -> Result<Self> {
         let path = PathBuf::from(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()));
         let opened = File::options().read(true).write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(&path);
-        let (directory, needed) = (path.display(), bytes.div_ceil(1 << 20) * FREE_SPACE_DIVISOR);
+        let directory = path.display();
+        let needed = bytes.div_ceil(1 << 20) * FREE_SPACE_DIVISOR;
         let file = opened.with_context(|| directory.to_string())?;
         let space = fstatvfs(&file)?;
         let free = space.blocks_available().saturating_mul(space.fragment_size()) >> 20;

@@ -25,7 +25,8 @@ pub(crate) fn trial(bucket: &str, prefix: &str, job: &Job, report: &dyn Fn(Outpu
 /// Returns the warnings.
 pub(super) fn run(mut client: Client, prefix: &str, job: &Job) -> Result<Vec<String>> {
     client.settings.always_uses_parts = true;
-    let (client, key) = (Arc::new(client), format!("{prefix}trial.{:016x}", random_u64()?));
+    let client = Arc::new(client);
+    let key = format!("{prefix}trial.{:016x}", random_u64()?);
     let mut upload = Upload::new(Arc::clone(&client), key.clone(), true, 0);
     upload.append(key.as_bytes()).and_then(|_| upload.finish(&[])).context("cannot write a trial object")?;
     let checked = read_back(&client, &key, job).context("cannot read the trial object back");

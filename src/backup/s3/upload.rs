@@ -100,7 +100,9 @@ impl Upload {
 
     fn send(&mut self, number: u16, part: Vec<u8>) -> io::Result<()> {
         self.await_parts((IN_FLIGHT_BYTES / self.part_bytes).saturating_sub(1))?;
-        let (client, key, id) = (Arc::clone(&self.client), self.key.clone(), self.id()?);
+        let client = Arc::clone(&self.client);
+        let key = self.key.clone();
+        let id = self.id()?;
         self.in_flight.push_back(thread::Builder::new().name("s3-part".into()).spawn(move || {
             let call = Call::new(Method::PUT, &key).query("partNumber", &number.to_string()).query("uploadId", &id);
             client.send(&call.body(part))?.header("etag").map(str::to_owned).ok_or(S3Error::InvalidReply)
@@ -145,7 +147,8 @@ fn abort(client: &Client, key: &str, id: &str) -> Result<(), S3Error> {
 /// Aborts the uploads of the file `path` below `prefix`. Without a path, aborts the old uploads of all backups there, of which
 /// some servers list none.
 pub(super) fn abort_leftovers(client: &Client, prefix: &str, path: Option<&str>) -> Result<(), S3Error> {
-    let (wanted, mut markers) = (format!("{prefix}{}", path.unwrap_or_default()), None::<(String, String)>);
+    let wanted = format!("{prefix}{}", path.unwrap_or_default());
+    let mut markers = None::<(String, String)>;
     loop {
         let mut call = Call::new(Method::GET, "").query("uploads", "").query("prefix", &wanted).optional();
         if let Some((key, id)) = &markers {

@@ -18,7 +18,8 @@ pub(crate) fn parse_page(xml: &str, now: u64) -> Option<Page> {
     let next = field(xml, "NextContinuationToken").filter(|it| !it.is_empty());
     let is_truncated = field(xml, "IsTruncated").map_or(next.is_some(), |it| it == "true");
     let objects = elements(xml, "Contents").into_iter().map(|object| {
-        let (bytes, etag) = (Some(field(object, "Size")?.parse().ok()?), field(object, "ETag").unwrap_or_default());
+        let bytes = Some(field(object, "Size")?.parse().ok()?);
+        let etag = field(object, "ETag").unwrap_or_default();
         let key = field(object, "Key")?;
         let is_old = field(object, "LastModified").is_some_and(|it| it < time_before(now, abandoned_after(&key)));
         Some((key, StoredFile { bytes, etag, is_old }))
@@ -46,7 +47,8 @@ pub(super) fn completion(etags: &[String]) -> String {
 
 /// The contents of all elements `name`.
 pub(super) fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
-    let (start, end) = (format!("<{name}"), format!("</{name}>"));
+    let start = format!("<{name}");
+    let end = format!("</{name}>");
     let found =
         xml.match_indices(&start).map(|(at, _)| &xml[at + start.len()..]).filter(|rest| rest.starts_with(['>', ' ']));
     found.map_while(|rest| Some(rest.split_once('>')?.1.split_once(&end)?.0)).collect()

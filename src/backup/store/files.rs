@@ -238,7 +238,8 @@ impl Store for FileStore {
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
-        let (id, directory) = (*backup.target(), &directory_name(backup.target().number));
+        let id = *backup.target();
+        let directory = &directory_name(backup.target().number);
         self.check_lease()?;
         self.unmark_all_restores(id, contents);
         // In the copy of a bucket, backups can share a directory.
@@ -285,7 +286,8 @@ impl PartialBackup<'_> {
 impl Write for PartialBackup<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut file = self.file.as_ref().expect("a file was started");
-        let (before, count) = (self.written, file.write(bytes).map_err(|it| self.explain(it))?);
+        let before = self.written;
+        let count = file.write(bytes).map_err(|it| self.explain(it))?;
         self.written += count as u64;
         if before / SYNC_BYTES < self.written / SYNC_BYTES {
             file.sync_data().map_err(|it| self.explain(it))?;
@@ -402,7 +404,8 @@ mod tests {
     #[test]
     fn partial_directory_is_removed_only_if_it_has_nothing_but_images() {
         let root = tempfile::tempdir().unwrap();
-        let (store, partial) = (FileStore::new(root.path().into()), root.path().join(PARTIAL));
+        let store = FileStore::new(root.path().into());
+        let partial = root.path().join(PARTIAL);
         fs::create_dir(&partial).unwrap();
         for name in ["volume-0.qcow2", "volume-1.qcow2.age", "notes"] {
             fs::write(partial.join(name), "data").unwrap();

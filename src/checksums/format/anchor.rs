@@ -75,7 +75,9 @@ impl Anchor {
         }
         let geometry = Geometry::new(fields.get_u8().into(), fields.get_u8().into())?;
         let seal = Some(fields.get_u32()).filter(|seal| *seal != 0);
-        let (id, offset, blocks) = (fields.get_u64(), fields.get_u64(), fields.get_u64());
+        let id = fields.get_u64();
+        let offset = fields.get_u64();
+        let blocks = fields.get_u64();
         let is_valid = (1..=BLOCKS_MAX).contains(&blocks)
             && (blocks * BLOCK_BYTES..=OWN_DISK_OFFSET).contains(&offset)
             && offset.is_multiple_of(BLOCK_BYTES);
@@ -156,7 +158,8 @@ impl Anchor {
 
 /// The largest positive number of blocks that `fits`, by bisection.
 fn most_blocks(fits: impl Fn(u64) -> bool) -> Option<u64> {
-    let (mut low, mut high) = (0, BLOCKS_MAX);
+    let mut low = 0;
+    let mut high = BLOCKS_MAX;
     while low < high {
         let middle = (low + high).div_ceil(2);
         (low, high) = if fits(middle) { (middle, high) } else { (low, middle - 1) };

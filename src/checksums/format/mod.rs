@@ -32,6 +32,7 @@ fn write_trailer(sector: &mut [u8], id: u64, number: u64) -> u32 {
 fn valid_sector(bytes: &[u8], index: usize, id: u64, number: u64) -> Option<(&[u8], u32)> {
     let sector = bytes.get(index * SECTOR_BYTES..(index + 1) * SECTOR_BYTES)?;
     let mut trailer = &sector[TRAILER_AT..];
-    let (place, crc) = ((trailer.get_u64(), trailer.get_u64()), trailer.get_u32());
+    let place = (trailer.get_u64(), trailer.get_u64());
+    let crc = trailer.get_u32();
     (place == (id, number) && crc == crc32c::crc32c(&sector[..CRC_AT])).then_some((sector, crc))
 }

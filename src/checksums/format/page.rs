@@ -36,10 +36,11 @@ impl Page {
     /// region with `zero_blocks`.
     pub(crate) fn decode(anchor: &Anchor, number: u64, bytes: &[u8], zero_blocks: u16) -> (Self, bool) {
         let geometry = anchor.geometry;
-        let (blocks, sector_blocks) = (geometry.blocks_of_page(number), u32::from(geometry.sector_blocks));
+        let blocks = geometry.blocks_of_page(number);
+        let sector_blocks = u32::from(geometry.sector_blocks);
         let region_start = geometry.region_of_page(number) * geometry.region_blocks();
-        let (mut page, mut is_valid) =
-            (Self { bytes: Box::new([0; PAGE_BYTES]), blocks, sector_blocks, digest: 0 }, true);
+        let mut page = Self { bytes: Box::new([0; PAGE_BYTES]), blocks, sector_blocks, digest: 0 };
+        let mut is_valid = true;
         for (index, sector_number) in sector_numbers(number).enumerate() {
             if let Some((sector, crc)) = valid_sector(bytes, index, anchor.id, sector_number) {
                 page.bytes[index * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(sector);
@@ -56,7 +57,9 @@ impl Page {
 
     /// Decodes the pages of a region, and returns the digest of their valid sectors.
     pub(crate) fn decode_region(anchor: &Anchor, region: u64, bytes: &[u8], zero_blocks: u16) -> (Vec<Self>, u32) {
-        let (mut pages, mut digest, mut stored) = (Vec::new(), 0_u32, bytes.chunks(PAGE_BYTES));
+        let mut pages = Vec::new();
+        let mut digest = 0_u32;
+        let mut stored = bytes.chunks(PAGE_BYTES);
         for number in anchor.geometry.pages_of_region(region) {
             let (page, _) = Self::decode(anchor, number, stored.next().unwrap_or_default(), zero_blocks);
             digest = digest.wrapping_add(page.digest);
@@ -108,8 +111,10 @@ impl Page {
     #[inline]
     fn places(&self, blocks: &Range<u64>) -> impl Iterator<Item = (u64, usize, usize)> + use<> {
         let blocks = blocks.start.clamp(self.blocks.start, self.blocks.end)..blocks.end.min(self.blocks.end);
-        let (first, size) = ((blocks.start - self.blocks.start) as u32, self.sector_blocks);
-        let (mut sector, mut index) = (first / size, first % size);
+        let first = (blocks.start - self.blocks.start) as u32;
+        let size = self.sector_blocks;
+        let mut sector = first / size;
+        let mut index = first % size;
         blocks.map(move |block| {
             let place = (block, sector as usize * SECTOR_BYTES, index as usize);
             (sector, index) = if index + 1 == size { (sector + 1, 0) } else { (sector, index + 1) };
@@ -156,7 +161,8 @@ fn set(sector: &mut [u8], index: usize, entry: Entry) {
         Entry::Bad(crc) => (BAD, crc),
     };
     sector[index * 4..][..4].copy_from_slice(&crc.to_be_bytes());
-    let (states, shift) = (&mut sector[STATES.start + index / 4], index % 4 * 2);
+    let states = &mut sector[STATES.start + index / 4];
+    let shift = index % 4 * 2;
     *states = (*states & !(3 << shift)) | (state << shift);
 }
 

@@ -50,7 +50,8 @@ impl Context<'_> {
     /// Succeeds once the job's blocks are locked.
     #[inline]
     pub(super) fn lock(&mut self, may_overlap: bool) -> Poll {
-        let (locks, blocks) = (&mut self.shared.locks, self.held.span.blocks.clone());
+        let locks = &mut self.shared.locks;
+        let blocks = self.held.span.blocks.clone();
         let key = *self.held.lock.get_or_insert_with(|| locks.request(blocks, may_overlap));
         locks.acquire(key)
     }

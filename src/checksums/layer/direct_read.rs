@@ -24,7 +24,8 @@ impl Layer {
     /// True if `data` matches the `sure` entries of these bytes.
     pub fn is_sure(&mut self, bytes: &Range<u64>, data: &[u8]) -> bool {
         let Some(span) = self.cached_span(bytes) else { return false };
-        let (mut blocks, mut is_sure) = (data.chunks_exact(BLOCK_BYTES as usize), true);
+        let mut blocks = data.chunks_exact(BLOCK_BYTES as usize);
+        let mut is_sure = true;
         self.table.visit(&span, |_, entry| {
             is_sure = is_sure && matches!(entry, Entry::Sure(crc) if blocks.next().map(block_crc) == Some(crc));
         });
@@ -44,7 +45,8 @@ impl Layer {
     #[inline]
     fn cached_span(&mut self, bytes: &Range<u64>) -> Option<Span> {
         let has_had_errors = self.has_failed || self.shared.failures > 0 || self.has_had_unreadable_blocks();
-        let (blocks, is_whole) = (blocks_of(bytes), (bytes.start | bytes.end).is_multiple_of(BLOCK_BYTES));
+        let blocks = blocks_of(bytes);
+        let is_whole = (bytes.start | bytes.end).is_multiple_of(BLOCK_BYTES);
         if has_had_errors || !is_whole || blocks.end > self.anchor().blocks {
             return None;
         }

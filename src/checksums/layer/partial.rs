@@ -77,7 +77,8 @@ impl PartialBlock {
             let is_replaced =
                 write.bytes().start <= self.block * BLOCK_BYTES && write.bytes().end == cx.shared.volume_bytes;
             let is_checked = !is_replaced && !Mutant::PartialWriteUnchecked.active();
-            let (crcs, unreadable) = ([block_crc(&self.data)], &self.read.unreadable);
+            let crcs = [block_crc(&self.data)];
+            let unreadable = &self.read.unreadable;
             let finding = if is_checked { judge(cx.table, &span, &crcs, unreadable)?.pop() } else { None };
             if !unreadable.is_empty() {
                 if !is_replaced && !cx.shared.has_other_copy {
@@ -102,7 +103,8 @@ impl PartialBlock {
     }
 
     fn merge(&mut self, write: &Io) {
-        let (bytes, start) = (write.bytes(), self.block * BLOCK_BYTES);
+        let bytes = write.bytes();
+        let start = self.block * BLOCK_BYTES;
         let part = bytes.start.max(start)..bytes.end.min(start + BLOCK_BYTES);
         let relative_to = |origin: u64| (part.start - origin) as usize..(part.end - origin) as usize;
         match write {

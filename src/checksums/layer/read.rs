@@ -106,7 +106,8 @@ impl Read {
                 }
                 Stage::ReadingLocked(read) => {
                     cx.lock(true)?;
-                    let (data, unreadable) = (read.poll(cx, blocks.clone())?, std::mem::take(&mut read.unreadable));
+                    let data = read.poll(cx, blocks.clone())?;
+                    let unreadable = std::mem::take(&mut read.unreadable);
                     // The copy in memory would hide the damage from a partial write.
                     unreadable.iter().for_each(|block| cx.shared.recent.forget(&(*block..block + 1)));
                     self.take_data(cx, data, Stage::Judging(unreadable))
@@ -135,7 +136,8 @@ impl Read {
             }
             Purpose::Plain | Purpose::BeforeWrite => {}
         }
-        let (data, length) = (std::mem::take(&mut self.data), (self.bytes.end - self.bytes.start) as usize);
+        let data = std::mem::take(&mut self.data);
+        let length = (self.bytes.end - self.bytes.start) as usize;
         let skipped = (self.bytes.start % BLOCK_BYTES) as usize;
         Ok(Outcome::Read(if data.len() == length { data } else { data.slice(skipped..skipped + length) }, findings))
     }
@@ -156,7 +158,8 @@ fn compare(table: &mut Table, span: &Span, crcs: &[u32], unreadable: &[u64]) -> 
     table.fetch(span)?;
     table.on_accessed(span, unreadable);
     let crc_of = |block: u64| crcs[(block - span.blocks.start) as usize];
-    let (mut findings, mut has_proven_hint) = (Vec::new(), false);
+    let mut findings = Vec::new();
+    let mut has_proven_hint = false;
     table.visit(span, |block, entry| match entry {
         _ if unreadable.contains(&block) => findings.push(Finding { block, entry }),
         Entry::Sure(crc) if crc == crc_of(block) => {}

@@ -96,7 +96,8 @@ impl TableJob {
 fn confirm(cx: &mut Context<'_>) -> Poll {
     let span = cx.held.span.clone();
     cx.table.fetch_to_update(&span)?;
-    let (last, length) = (cx.shared.volume_bytes / BLOCK_BYTES, (cx.shared.volume_bytes % BLOCK_BYTES) as usize);
+    let last = cx.shared.volume_bytes / BLOCK_BYTES;
+    let length = (cx.shared.volume_bytes % BLOCK_BYTES) as usize;
     if length > 0 && span.blocks.contains(&last) {
         // The entry of a short last block also covers the disk's bytes after the volume, which need not be zeroes.
         let data = cx.read(last..last + 1)?;

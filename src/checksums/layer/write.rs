@@ -42,7 +42,8 @@ impl Write {
     /// Creates the job, and appends the checksums of the payload's whole blocks to `crcs`.
     #[inline]
     pub(super) fn new(io: Io, is_healing: bool, crcs: &mut Vec<u32>) -> Self {
-        let (partial, first_whole_block) = (PartialBlock::all_of(&io.bytes()), io.bytes().start.div_ceil(BLOCK_BYTES));
+        let partial = PartialBlock::all_of(&io.bytes());
+        let first_whole_block = io.bytes().start.div_ceil(BLOCK_BYTES);
         if let Io::Write { offset, payload, .. } = &io {
             let whole = payload.get((first_whole_block * BLOCK_BYTES - offset) as usize..).unwrap_or_default();
             crcs.extend(whole.chunks_exact(BLOCK_BYTES as usize).map(block_crc));

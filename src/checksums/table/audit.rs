@@ -157,7 +157,8 @@ impl Table {
         let (pages, found) = Page::decode_region(&self.anchor, region, bytes, state.zero_blocks);
         let is_recovery = std::mem::replace(&mut state.contents, Contents::Current) == Contents::Unrecovered;
         // Pages that were never written count as 0 in both digests.
-        let (mut expected, mut is_intact) = (std::mem::replace(&mut state.digest, found), true);
+        let mut expected = std::mem::replace(&mut state.digest, found);
+        let mut is_intact = true;
         let numbers = self.anchor.geometry.pages_of_region(region);
         let blocks = self.anchor.blocks_of_region(region);
         let origins: Vec<Origin> = numbers.clone().map(|number| self.origin(number)).collect();

@@ -160,7 +160,8 @@ impl Table {
     pub(crate) fn common_entry(&self, span: &Span) -> Option<Entry> {
         let is_within = span.regions.end == span.regions.start + 1 && self.is_blank(span);
         let mut entries = is_within.then(|| self.blank_entries(span, span.regions.start))?;
-        let ((_, first), (_, last)) = (entries.next()?, entries.next_back()?);
+        let (_, first) = entries.next()?;
+        let (_, last) = entries.next_back()?;
         (first == last).then_some(first)
     }
 
@@ -222,13 +223,15 @@ impl Table {
             return None;
         }
         let all = self.anchor.blocks_of_region(region);
-        let (part, end) = (overlap(&span.blocks, &all), all.start + u64::from(self.regions[region].zero_blocks));
+        let part = overlap(&span.blocks, &all);
+        let end = all.start + u64::from(self.regions[region].zero_blocks);
         let may_extend = change == Change::DurableZeroes || Mutant::UnflushedZeroesAreSure.active();
         (part.end <= end || may_extend && part.start <= end).then(|| (end.max(part.end) - all.start) as u16)
     }
 
     fn blank_entries(&self, span: &Span, region: u64) -> impl DoubleEndedIterator<Item = (u64, Entry)> + use<> {
-        let (all, zero_blocks) = (self.anchor.blocks_of_region(region), self.regions[region].zero_blocks);
+        let all = self.anchor.blocks_of_region(region);
+        let zero_blocks = self.regions[region].zero_blocks;
         overlap(&span.blocks, &all).map(move |block| (block, Entry::blank(block - all.start, zero_blocks)))
     }
 

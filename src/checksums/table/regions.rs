@@ -180,7 +180,8 @@ impl Regions {
 
     /// Begins the commit that is due. The map has `page_count` pages.
     pub(super) fn begin_commit(&mut self, page_count: u64) -> Commit {
-        let (mut pages, preflush) = (std::mem::take(&mut self.dirty_pages), std::mem::take(&mut self.needs_flush));
+        let mut pages = std::mem::take(&mut self.dirty_pages);
+        let preflush = std::mem::take(&mut self.needs_flush);
         if preflush {
             pages.append(&mut self.pages_to_repeat);
         }

@@ -123,7 +123,8 @@ impl Table {
             let pages = first..(first..all.end).find(|page| !self.cache.is_writable(*page)).unwrap_or(all.end);
             let mut payload = Vec::with_capacity((pages.end - first) as usize * PAGE_BYTES);
             for number in pages.clone() {
-                let (page, digest) = (self.cache.begin_write(number), &mut self.regions[region].digest);
+                let page = self.cache.begin_write(number);
+                let digest = &mut self.regions[region].digest;
                 *digest = digest.wrapping_sub(page.digest);
                 payload.extend_from_slice(page.encode(self.anchor.id, number));
                 *digest = digest.wrapping_add(page.digest);

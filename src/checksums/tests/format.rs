@@ -15,7 +15,8 @@ fn the_fixture_is_read_and_written_unchanged() {
     let entry =
         |at: u32| [Entry::Unknown, Entry::Hint(at), Entry::Sure(at), Entry::Bad(at), Entry::Sure(!at)][at as usize % 5];
     let regions = [(0..896).map(entry).collect(), vec![Entry::Sure(ZERO_CRC); 104]];
-    let (mut superblock, mut writer) = (vec![0; 4096], TableWriter::new(anchor));
+    let mut superblock = vec![0; 4096];
+    let mut writer = TableWriter::new(anchor);
     anchor.encode_into(&mut superblock);
     let (_, page) = writer.region(0, &regions[0]).unwrap();
     assert_eq!(writer.region(1, &regions[1]), None);
@@ -40,7 +41,8 @@ fn an_anchor_with_any_flipped_bit_is_ignored() {
 #[test]
 fn versions_of_a_block_that_ends_with_its_own_crc_differ() {
     let version = |byte: u8| {
-        let (data, crc) = ([byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes());
+        let data = [byte; 4092];
+        let crc = crc32c::crc32c(&[byte; 4092]).to_le_bytes();
         let checksum = block_crc(&[&data[..], &crc].concat());
         assert_eq!(checksum, crc32c::crc32c(&[&crc[..], &data].concat()), "the stored format");
         checksum
@@ -71,7 +73,9 @@ fn a_grown_table_covers_its_data_and_never_overlaps_the_old_one() {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut size = || 1 + (rng.u64(..1 << 46) >> rng.u32(..40));
     for _ in 0..2000 {
-        let (data, added, spare) = (size(), size(), size() % (1 << 20));
+        let data = size();
+        let added = size();
+        let spare = size() % (1 << 20);
         let usable = usable_bytes_for(data) + spare;
         let grown = Geometry::DEFAULT.usable_bytes_to_grow(usable, data + added);
         let [old, new] = [usable, grown].map(|usable| Anchor::at_end(1, usable, Geometry::DEFAULT).unwrap());

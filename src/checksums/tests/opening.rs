@@ -26,7 +26,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let anchor = Anchor::at_end(1, usable_bytes_for(VOLUME_BYTES), Geometry::DEFAULT).unwrap();
-        let (now, map) = (Instant::default() + Duration::from_secs(3600), Bytes::from(anchor.new_map(VOLUME_BYTES)));
+        let now = Instant::default() + Duration::from_secs(3600);
+        let map = Bytes::from(anchor.new_map(VOLUME_BYTES));
         Self { layer: Layer::load(now, anchor, ChecksumOptions::default(), &map), now, map, waits: 0 }
     }
 

@@ -57,14 +57,17 @@ fn place(bytes: Range<u64>) -> Range<usize> {
 impl Rig {
     /// A new disk whose first `zero_blocks` are known zeroes. The other blocks hold old data.
     pub(super) fn new(seed: u64, zero_blocks: u64) -> Self {
-        let (mut rng, now, geometry) = (Rng::with_seed(seed), Instant::default(), Geometry::new(1, 2).unwrap());
+        let mut rng = Rng::with_seed(seed);
+        let now = Instant::default();
+        let geometry = Geometry::new(1, 2).unwrap();
         let mut disk = vec![0; geometry.usable_bytes_for(BLOCKS * BLOCK) as usize];
         let anchor = Anchor::at_end(seed, disk.len() as u64, geometry).unwrap();
         let options = ChecksumOptions { geometry, cache_pages: rng.usize(1..8), ..ChecksumOptions::default() };
         let map = anchor.new_map(zero_blocks * BLOCK);
         disk[place(anchor.map_bytes())].copy_from_slice(&map);
         disk[place(bytes_of(zero_blocks..BLOCKS))].fill(0xDD);
-        let (layer, volume_bytes) = (Layer::load(now, anchor, options, &map), BLOCKS * BLOCK);
+        let layer = Layer::load(now, anchor, options, &map);
+        let volume_bytes = BLOCKS * BLOCK;
         let (unflushed, in_flight, operations, loses_table_writes, tickets) = Default::default();
         Self {
             rng,
@@ -143,7 +146,8 @@ impl Rig {
     }
 
     fn perform(&mut self, io: &Io) -> Bytes {
-        let (bytes, mut is_lost) = (place(io.bytes()), false);
+        let bytes = place(io.bytes());
+        let mut is_lost = false;
         let (new, fua) = match io {
             Io::Read { .. } => return Bytes::copy_from_slice(&self.disk[bytes]),
             Io::Zero { fua, .. } => (vec![0; bytes.len()].into(), *fua),

@@ -141,11 +141,13 @@ impl<'a> Restoration<'a> {
     fn exports(&self, primary: &Primary<'_>, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
         let name = self.name;
         let status = primary.status.clone();
-        let (ours, theirs): (Vec<_>, Vec<_>) =
-            (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
+        let ours: Vec<_> = status.volumes.iter().map(|it| it.number).collect();
+        let theirs: Vec<_> = backup.volumes.iter().map(|it| it.number).collect();
         ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
         let uris = status.volumes.into_iter().zip(&backup.volumes).map(|(volume, saved)| {
-            let (number, has, needs) = (volume.number, volume.size_sectors * 512, saved.bytes);
+            let number = volume.number;
+            let has = volume.size_sectors * 512;
+            let needs = saved.bytes;
             ensure!(
                 has >= needs,
                 "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it first, with `shimai volume grow` or `shimai resize`"
@@ -163,7 +165,9 @@ impl<'a> Restoration<'a> {
         backup: &mut OpenBackup,
         takes_snapshot: bool,
     ) -> Result<Option<String>> {
-        let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
+        let name = self.name;
+        let daemon = daemon(self.common);
+        let printer = Printer::new("restore");
         // The last check may be hours old.
         let primary = Primary::find(daemon.clone(), name)?;
         let uris = self.exports(&primary, backup)?.0;
@@ -172,7 +176,8 @@ impl<'a> Restoration<'a> {
         let only_overwrites = room::check_start(&daemon, name, &uris[0], &mut backup.volumes[0], takes_snapshot)?;
         let allowance = || room::allowance(&daemon, name, only_overwrites);
         let id = primary.step(Step::Begin(backup.summary.clone()))?.id;
-        let (mut snapshot, mut open) = (None, None);
+        let mut snapshot = None;
+        let mut open = None;
         for (uri, volume) in uris.iter().zip(&mut backup.volumes) {
             open.take().into_iter().for_each(Target::close);
             let target = Target::open_exclusively(uri, id, &report);
@@ -183,7 +188,8 @@ impl<'a> Restoration<'a> {
                     .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
                     .snapshot;
             }
-            let (location, outcome) = (&backup.summary.location, self.outcome(volume.number, id, snapshot.as_deref()));
+            let location = &backup.summary.location;
+            let outcome = self.outcome(volume.number, id, snapshot.as_deref());
             let on_stall = |seconds: u64| {
                 let cause = anyhow::anyhow!(
                     "the restore from {location} has made no progress for {seconds} seconds; check that storage, and see `shimai why {name}`"

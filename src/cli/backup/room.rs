@@ -24,7 +24,8 @@ pub(crate) fn check_backup_fits(
     if needed <= bytes {
         return Ok(());
     }
-    let (room, needed) = (format_size(bytes), format_size(needed));
+    let room = format_size(bytes);
+    let needed = format_size(needed);
     let message = format!(
         "the backup has {needed} of data, but the thin pool {pool} on {node} has room for {room}; extend the pool, or choose another with --pool"
     );

@@ -35,7 +35,8 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         stall_seconds: options.stall_seconds,
         ..Job::default()
     };
-    let (daemon, printer) = (daemon(common), Printer::new("backup"));
+    let daemon = daemon(common);
+    let printer = Printer::new("backup");
     if options.adopt_backups {
         let name = &job.resource;
         daemon
@@ -68,7 +69,8 @@ fn is_only_on_other_nodes(common: &Common, name: &str) -> bool {
 
 /// Has the Primary or a node with the snapshot take the backup. Returns false if the daemon does not forward it.
 fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
-    let (volume, directory) = (job.resource.clone(), Location::parse(&job.directory)?.absolute().to_string());
+    let volume = job.resource.clone();
+    let directory = Location::parse(&job.directory)?.absolute().to_string();
     // JSON cannot carry another path.
     if directory.contains(char::REPLACEMENT_CHARACTER) {
         return Ok(false);
@@ -129,7 +131,8 @@ impl Printer {
                 emit!("{}", serde_json::to_string(&output).expect("it has no maps"));
             }
             Output::Percent(percent) => {
-                let (sentence, percent) = (self.activity, Some(percent));
+                let sentence = self.activity;
+                let percent = Some(percent);
                 let _ = line.show(&Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None });
             }
         }

@@ -154,7 +154,9 @@ impl Load {
         control: &AtomicU8,
         in_flight: &mut BTreeMap<u64, u64>,
     ) -> anyhow::Result<()> {
-        let (mut submitted, mut flush, mut stopped) = (0_u64, None, None);
+        let mut submitted = 0_u64;
+        let mut flush = None;
+        let mut stopped = None;
         loop {
             match control.load(Ordering::Relaxed) {
                 RUN => {}
@@ -218,7 +220,8 @@ impl Load {
         let wanted: Vec<u64> =
             (0..BLOCKS).filter(|&block| self.blocks.get(block as usize).is_some_and(written)).collect();
         let mut outcome = ReadBackResult::default();
-        let (mut waiting, mut in_flight) = (wanted.into_iter(), 0);
+        let mut waiting = wanted.into_iter();
+        let mut in_flight = 0;
         loop {
             while in_flight < QUEUE_DEPTH
                 && let Some(block) = waiting.next()

@@ -230,7 +230,8 @@ impl ScenarioRunner<'_> {
 
     /// Moves the volume back to the node that served it at the start, and waits for the normal state.
     pub(super) fn move_back(&self) -> anyhow::Result<()> {
-        let (resource, home) = (&self.topology.resource, &self.baseline.original_primary);
+        let resource = &self.topology.resource;
+        let home = &self.baseline.original_primary;
         if serving_node(&self.admin.overview(None)?, resource) != Some(home.as_str()) {
             self.move_to(home)?;
             let arrived =
@@ -262,7 +263,8 @@ impl ScenarioRunner<'_> {
 
     /// Waits until the cluster is in its normal state and every client gets replies. Ignores interrupts.
     fn wait_for_baseline(&self) -> anyhow::Result<()> {
-        let (mut healthy_since, mut cleaned) = (None, None::<Instant>);
+        let mut healthy_since = None;
+        let mut cleaned = None::<Instant>;
         poll_until(self.timeout, None, || {
             let observed = self.admin.overview(None)?;
             // Clear the failures that the drill caused, so that they do not count against a node later.

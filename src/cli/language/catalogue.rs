@@ -256,7 +256,8 @@ impl<'a> Search<'a> {
     /// Translates `message` with the placeholder values `filled`. Returns `None` if a repeated placeholder has
     /// different values, or if the match is only part of another sentence.
     fn translate_with(&mut self, message: &Message, filled: &[&'a str]) -> Option<Parse> {
-        let (mut texts, mut found) = (BTreeMap::new(), message.english.words().map(str::len).sum::<usize>());
+        let mut texts = BTreeMap::new();
+        let mut found = message.english.words().map(str::len).sum::<usize>();
         for (((placeholder, after), before), text) in
             message.english.placeholders.iter().zip(message.english.words()).zip(filled)
         {

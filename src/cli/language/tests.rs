@@ -78,7 +78,8 @@ fn translation_keeps_placeholders_commands_and_options() {
         format.placeholders.iter().map(|(placeholder, _)| placeholder.name.clone()).collect::<BTreeSet<_>>()
     };
     for message in JAPANESE.messages() {
-        let (english, translation) = (message.english.open(), message.translation.open());
+        let english = message.english.open();
+        let translation = message.translation.open();
         assert_eq!(placeholders(&message.english), placeholders(&message.translation), "{english}");
         let options = english.split(|it: char| !it.is_ascii_lowercase() && it != '-').filter(|it| it.starts_with("--"));
         for kept in english.split('`').skip(1).step_by(2).chain(options) {

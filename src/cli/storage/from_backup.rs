@@ -331,7 +331,9 @@ mod tests {
         let options =
             [("protocol", "A"), ("quorum", "3"), ("fence-peer", "/bin/x"), ("shared-secret", "s"), ("later", "1")];
         let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let (name, mount, pool) = ("data".into(), Some("/srv".into()), Some("gone".into()));
+        let name = "data".into();
+        let mount = Some("/srv".into());
+        let pool = Some("gone".into());
         let described = Description { name, mount, pool, copies: Some(3), options, ..Description::default() };
         let apply = |name: &str, copies| {
             let mut it = build!(CreateVolume { name: name.into(), copies });

@@ -142,7 +142,8 @@ fn run(common: &Common, Invocation { request, format, wait_limit }: &Invocation)
     let mut line = ProgressLine::on_stderr(width(std::io::stderr()));
     let timeout = wait_limit.map(Duration::from_secs).or(common.deadline(waits));
     let result = call(&common.socket(), request, timeout, &mut |progress| {
-        let (sentence, percent) = (&translated(&progress.activity), progress.percent);
+        let sentence = &translated(&progress.activity);
+        let percent = progress.percent;
         let _ = line.show(&Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None });
     });
     let _ = line.clear();
@@ -208,7 +209,9 @@ fn confirm(common: &Common, command: &StorageArguments) -> Result<bool, ApiError
     for volume in view.volumes.iter().filter(|it| it.name == *name && matches!(command, StorageArguments::Snapshot(_)))
     {
         for copy in volume.copies.iter().filter(|copy| copy.is_adopted) {
-            let (node, path, pool) = (&copy.node, &copy.path, &volume.pool);
+            let node = &copy.node;
+            let path = &copy.path;
+            let pool = &volume.pool;
             warnings.push(format!("this moves {name} on {node} from the adopted disk {path} to pool {pool}"));
         }
     }
@@ -219,7 +222,8 @@ fn confirm(common: &Common, command: &StorageArguments) -> Result<bool, ApiError
 /// and outside a cluster, so there are none in those cases.
 pub(super) fn definitions(common: &Common, only: Option<&str>) -> Vec<(String, String)> {
     let timeout = Some(common.timeout.map_or(DUMP_TIMEOUT, Duration::from_secs));
-    let (socket, mut found) = (common.socket(), Vec::new());
+    let socket = common.socket();
+    let mut found = Vec::new();
     let mut fetch = || {
         for VolumeView { name, .. } in
             fetch_view(&socket, timeout)?.volumes.into_iter().filter(|it| only.is_none_or(|name| name == it.name))

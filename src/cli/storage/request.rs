@@ -41,9 +41,11 @@ fn volume(command: VolumeArguments) -> Invocation {
         }
         V::Show { name, format } => Invocation::query(Request::Volumes(build!(Selection { name: Some(name) })), format),
         V::Set { name, options, labels, services, flags } => {
-            let (options, labels) = (options.into_iter().collect(), labels.into_iter().collect());
+            let options = options.into_iter().collect();
+            let labels = labels.into_iter().collect();
             let ServiceArguments { mount, fs, mkfs, no_mount, vip, no_vip, force } = services;
-            let (mount, vip) = (no_mount.then(String::new).or(mount), no_vip.then(String::new).or(vip));
+            let mount = no_mount.then(String::new).or(mount);
+            let vip = no_vip.then(String::new).or(vip);
             flags.invoke(act!(SetVolume { volume: name, options, labels, mount, fs, mkfs, vip, force }))
         }
         V::Attach { name, node, owner, migratable, incoming, snapshot, force, flags } => {
@@ -116,7 +118,8 @@ fn new_volume(
     force: bool,
 ) -> Action {
     let NewVolumeArguments { pool, copies, nodes, mount, fs, vip, multi_copy, labels } = new;
-    let (options, labels) = (options.into_iter().collect(), labels.into_iter().collect());
+    let options = options.into_iter().collect();
+    let labels = labels.into_iter().collect();
     act!(CreateVolume { name, size, source, pool, nodes, copies, multi_copy, mount, fs, vip, options, labels, force })
 }
 

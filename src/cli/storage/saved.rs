@@ -42,7 +42,8 @@ fn pools(view: &StorageView) -> Vec<String> {
 
 fn volume(volume: &VolumeView) -> Vec<String> {
     let nodes: Vec<&str> = volume.copies.iter().filter(|it| !it.is_asynchronous).map(|it| it.node.as_str()).collect();
-    let (name, rules) = (&volume.name, if volume.minimum.is_some() { " --multi-copy" } else { "" });
+    let name = &volume.name;
+    let rules = if volume.minimum.is_some() { " --multi-copy" } else { "" };
     let mut create = format!("volume create {name} --size {}K --pool {}{rules}", volume.size >> 10, volume.pool);
     create += &option("nodes", Some(nodes.join(",")));
     create += &(option("mount", volume.mount.as_ref()) + &option("vip", volume.vip.as_ref()));

@@ -86,7 +86,9 @@ impl ArgumentForm {
 
 /// Parses the arguments of `drbdsetup`.
 pub(super) fn parse(arguments: &[String]) -> Result<ToolCommand, ToolError> {
-    let (mut common, mut options, mut positional) = (Vec::new(), Vec::new(), Vec::new());
+    let mut common = Vec::new();
+    let mut options = Vec::new();
+    let mut positional = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match option(argument) {

@@ -85,7 +85,9 @@ pub(super) fn start(
 }
 
 fn request_tls(server: &mut TcpStream, flags: &[u8]) -> anyhow::Result<Bytes> {
-    let (mut greeting, mut request, mut reply) = ([0; Greeting::BYTES], BytesMut::new(), [0; OptionReplyHeader::BYTES]);
+    let mut greeting = [0; Greeting::BYTES];
+    let mut request = BytesMut::new();
+    let mut reply = [0; OptionReplyHeader::BYTES];
     server.read_exact(&mut greeting)?;
     request.put_slice(flags);
     OptionHeader { kind: OptionKind::STARTTLS, bytes: 0 }.encode(&mut request);
@@ -138,7 +140,8 @@ impl Relay {
 
     /// Waits until either direction can continue. Returns false if a connection has ended.
     fn wait(&self) -> io::Result<bool> {
-        let (mut server, mut local) = (PollFlags::empty(), PollFlags::empty());
+        let mut server = PollFlags::empty();
+        let mut local = PollFlags::empty();
         server.set(PollFlags::POLLOUT, self.session.wants_write());
         local.set(PollFlags::POLLIN, !self.session.wants_write());
         server.set(PollFlags::POLLIN, self.session.wants_read());

@@ -130,7 +130,9 @@ fn arp_claim(address: Ipv4Addr, frame: &[u8]) -> Option<AddressClaim> {
     if bytes_at(frame, 12)? != ARP.to_be_bytes() || bytes_at(frame, 14)? != [0, 1, 8, 0, 6, 4] {
         return None;
     }
-    let (by, sender, target) = (MacAddress(bytes_at(frame, 22)?), bytes_at(frame, 28)?, bytes_at(frame, 38)?);
+    let by = MacAddress(bytes_at(frame, 22)?);
+    let sender = bytes_at(frame, 28)?;
+    let target = bytes_at(frame, 38)?;
     let is_holder = sender == address.octets();
     let is_probing = sender == [0; 4] && target == address.octets();
     (is_holder || is_probing).then_some(AddressClaim { by, is_holder })
@@ -154,7 +156,8 @@ fn discovery_claim(address: Ipv6Addr, frame: &[u8]) -> Option<AddressClaim> {
 
 /// Reads the target link-layer address option. It differs from the frame's sender if a proxy replies.
 fn mac_option(frame: &[u8]) -> Option<MacAddress> {
-    let (start, [kind, units]) = (DISCOVERY_LENGTH, bytes_at(frame, DISCOVERY_LENGTH)?);
+    let start = DISCOVERY_LENGTH;
+    let [kind, units] = bytes_at(frame, DISCOVERY_LENGTH)?;
     ((kind, units) == (TARGET_MAC_OPTION, 1)).then(|| bytes_at(frame, start + 2).map(MacAddress))?
 }
 

@@ -334,11 +334,13 @@ impl Simulation {
 proptest! {
     #[test]
     fn no_address_outlives_its_lease(first in 0u64..3_000, steps in prop::collection::vec(step(), 1..80)) {
-        let (now, lease) = (at(1_000), at(1_000 + first));
+        let now = at(1_000);
+        let lease = at(1_000 + first);
         let mut actions = Vec::new();
         let address = "2001:db8::10".parse().unwrap();
         let holder = AddressHolder::start(now, address, Lease::Until(lease), LinkState::Up, (true, false), &mut actions);
-        let (expires_at, probes) = (None, Vec::new());
+        let expires_at = None;
+        let probes = Vec::new();
         let mut simulation =
             Simulation { holder, now, expires_at, lease, probes, must_probe: true, is_refusing: false, has_ended: false };
         simulation.perform(actions);

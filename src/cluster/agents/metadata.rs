@@ -176,7 +176,8 @@ impl AgentMetadata {
         }
         let is_set = |name: &str| parameters.get(name).is_some_and(|value| !value.is_empty());
         for missing in self.parameters.iter().filter(|known| known.is_required && !is_set(&known.name)) {
-            let (parameter, summary) = (missing.name.clone(), missing.summary.clone());
+            let parameter = missing.name.clone();
+            let summary = missing.summary.clone();
             faults.push(ParameterMismatch::Missing { agent: self.name.clone(), parameter, summary });
         }
         faults

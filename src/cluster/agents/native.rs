@@ -96,7 +96,8 @@ pub fn describe(kind: Native) -> Option<AgentMetadata> {
         is_required: *is_required,
         ..AgentParameter::default()
     });
-    let (name, parameters) = (kind.name().into(), parameters.collect());
+    let name = kind.name().into();
+    let parameters = parameters.collect();
     Some(AgentMetadata { name, summary: summary.into(), parameters, ..AgentMetadata::default() })
 }
 

@@ -103,8 +103,8 @@ impl NotifyLists {
     #[must_use]
     pub fn notification(&self, phase: NotifyPhase, task: Task) -> BTreeMap<String, String> {
         let mut all = self.variables();
-        let (phase_name, operation) =
-            (if phase == NotifyPhase::Pre { "pre" } else { "post" }, action_name(task).unwrap_or_default());
+        let phase_name = if phase == NotifyPhase::Pre { "pre" } else { "post" };
+        let operation = action_name(task).unwrap_or_default();
         // In a post notification, the key names the resulting state instead of the action.
         let key = match (phase, operation) {
             (NotifyPhase::Post, "start") => "running",

@@ -82,7 +82,8 @@ fn check_enough_copies(
     if absent.is_empty() {
         return Ok(());
     }
-    let (absent, minimum) = (absent.join(", "), copy_set(state, name).map_or(1, |set| set.minimum(set.site)));
+    let absent = absent.join(", ");
+    let minimum = copy_set(state, name).map_or(1, |set| set.minimum(set.site));
     let message = if !Holding::of_volume(state, name, volume).good_nodes().iter().any(|node| present.contains(node)) {
         format!("{name} has no copy that is online and in sync")
     } else if present.iter().filter(|node| !is_asynchronous(state, name, node)).count() < minimum {

@@ -43,7 +43,8 @@ impl Activity {
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
             return Self::of_operation(name, operation);
         }
-        let (node, primary) = (object, holder(state, name).map(str::to_owned));
+        let node = object;
+        let primary = holder(state, name).map(str::to_owned);
         let is_formatting = volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted);
         let on_primary = |text| Self::new(text, &primary, is_formatting && primary.is_some());
         match &record.goal {

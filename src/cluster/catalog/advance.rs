@@ -172,7 +172,8 @@ pub(super) fn node_list(volume: &Volume) -> String {
 fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
     volume.copies = new_copies(edit.state, name, &volume, operation);
     for (node, progress) in &operation.late_nodes {
-        let (copy, disk) = (new_copy(edit.state, name, &volume, node, progress), edit.new_disk(name, &volume.pool));
+        let copy = new_copy(edit.state, name, &volume, node, progress);
+        let disk = edit.new_disk(name, &volume.pool);
         let backlog = Backlog { needs_preparation: true, old_data: None, is_late: true };
         volume.copies.insert(node.clone(), VolumeCopy { disk, backlog, ..copy });
     }
@@ -352,7 +353,8 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
 }
 
 fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: bool) {
-    let (configuration, nodes) = (edit.configuration(), node_list(&volume));
+    let configuration = edit.configuration();
+    let nodes = node_list(&volume);
     if let Some(user) = resources::foreign_users(&configuration, name, &volume).first() {
         return undo(edit, name, &nodes, &format!("the cluster resource {user} has begun to depend on {name}"));
     }

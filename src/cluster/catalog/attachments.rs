@@ -61,7 +61,10 @@ pub fn plan_attach(
     if volume.host(node).is_none() {
         add_temporary_host(edit, name, node, offers)?;
     }
-    let (id, since, node, owner) = (edit.random(), edit.now, node.to_owned(), owner.map(str::to_owned));
+    let id = edit.random();
+    let since = edit.now;
+    let node = node.to_owned();
+    let owner = owner.map(str::to_owned);
     let volume = edit.volume(name)?;
     (volume.attachment, volume.failure) = (Some(Attachment { id, node, owner, since, ..Attachment::default() }), None);
     Ok(id)
@@ -89,7 +92,9 @@ fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &Node
 
 /// Checks that the scheduler can make a node the Primary of a volume, once the node is a host.
 pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), Error> {
-    let (state, volume, configuration) = (edit.state, edit.catalog.volume(name)?, edit.configuration());
+    let state = edit.state;
+    let volume = edit.catalog.volume(name)?;
+    let configuration = edit.configuration();
     let refuse = |message: String, advice: Advice| Err(Error::new(message).advise(advice));
     let stopping = volume.operation.as_ref().filter(|it| it.kind != OperationKind::Grow);
     if let Some(operation) = stopping.filter(|it| it.nodes.contains_key(node) || volume.copies.is_empty()) {
@@ -157,7 +162,8 @@ pub fn plan_detach(
     (node, owner): (Option<&str>, Option<&str>),
     is_forced: bool,
 ) -> Result<Option<Attachment>, Error> {
-    let (id, volume) = (edit.random(), edit.volume(name)?);
+    let id = edit.random();
+    let volume = edit.volume(name)?;
     let is_meant = |it: &Attachment| {
         node.is_none_or(|node| it.node == node) && owner.is_none_or(|owner| it.owner.as_deref() == Some(owner))
     };

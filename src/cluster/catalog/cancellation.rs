@@ -16,7 +16,8 @@ const REASON: &str = "an operator has cancelled the operation";
 /// # Errors
 /// The change can only be completed. The message says what it waits for.
 pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(), Error> {
-    let (state, object) = (edit.state, record.object.as_deref().unwrap_or_default());
+    let state = edit.state;
+    let object = record.object.as_deref().unwrap_or_default();
     if request_outcome(state, record).is_some() {
         return Ok(());
     }
@@ -40,7 +41,8 @@ pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(),
         Goal::SnapshotReady => cancel_snapshots(edit, name, object)?,
         Goal::Attached => _ = plan_detach(edit, name, (None, None), false)?,
         _ => {
-            let (command, activity) = (&record.command, Activity::of_request(state, record).text);
+            let command = &record.command;
+            let activity = Activity::of_request(state, record).text;
             let message =
                 format!("cannot cancel `shimai {command}`, because its change is committed; what remains: {activity}");
             return Err(Error::new(message).next(format!("why {name}")));

@@ -41,7 +41,8 @@ const SPARE_MINOR_BASE: u32 = 11_000;
 /// # Errors
 /// The size is smaller, the volume is busy, resyncing or below its minimum, or a pool has no room.
 pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, Error> {
-    let (size, volume) = (checked_size(size)?, idle_volume(edit, name)?);
+    let size = checked_size(size)?;
+    let volume = idle_volume(edit, name)?;
     if size < volume.size {
         return Err(Error::usage(format!("{name} has {}, and a volume cannot shrink", format_size(volume.size))));
     }
@@ -157,7 +158,8 @@ pub fn plan_replace(
     pool: &str,
     offers: &NodeOffers,
 ) -> Result<u64, Error> {
-    let (state, volume) = (edit.state, idle_volume(edit, name)?);
+    let state = edit.state;
+    let volume = idle_volume(edit, name)?;
     check_node(state, node)?;
     if volume.is_multi_copy && !volume.copies.contains_key(node) {
         let message = format!("{node} has no copy of {name}; to move a copy there, replace that copy");
@@ -364,7 +366,8 @@ pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Re
     if holder(edit.state, name).is_some_and(stops_on) {
         check_primary_can_stop(edit.state, name, edit.catalog.volume(name)?)?;
     }
-    let (id, volume) = (operation.id, edit.volume(name)?);
+    let id = operation.id;
+    let volume = edit.volume(name)?;
     (volume.operation, volume.failure) = (Some(operation), None);
     Ok(id)
 }

@@ -34,7 +34,9 @@ pub fn copy_pool<'a>(volume: &'a Volume, replaces: Option<&str>) -> &'a str {
 /// # Errors
 /// The node cannot take the copy, a limit would be exceeded, the volume is busy, or a two-copy volume is resyncing.
 pub fn plan_add_copy(edit: &mut Edit<'_>, name: &str, request: &NewCopy, offers: &NodeOffers) -> Result<u64, Error> {
-    let (state, volume, node) = (edit.state, volume_for_new_host(edit, name, request)?, request.node.as_str());
+    let state = edit.state;
+    let volume = volume_for_new_host(edit, name, request)?;
+    let node = request.node.as_str();
     check_node(state, node)?;
     if volume.diskless_hosts.contains_key(node) && !request.is_diskless {
         let Error { message, advice, .. } = diskless_objection(state, name, node);
@@ -282,7 +284,8 @@ fn check_enough_remain(
     let Some(site) = set.site_of(node).filter(|_| set.has_copy(node)) else { return Ok(()) };
     let staying = || set.hosts.iter().filter(|(_, host)| !host.is_leaving && host.replaced_by.is_none());
     let in_site = |is_diskless| staying().filter(move |(_, it)| it.site == site && it.is_diskless == is_diskless);
-    let (copies, diskless) = (in_site(false).count(), in_site(true).count());
+    let copies = in_site(false).count();
+    let diskless = in_site(true).count();
     let refuse = |message: String, advice: Advice| Err(Error::new(message).advise(advice));
     // A blank copy cannot stand in for one that has the data.
     let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
@@ -339,7 +342,8 @@ fn check_enough_remain(
 /// # Errors
 /// The node is no host, its site has too few usable copies or is banned, or the volume is busy.
 pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8, Error> {
-    let (state, volume) = (edit.state, idle_volume(edit, name)?);
+    let state = edit.state;
+    let volume = idle_volume(edit, name)?;
     let Some(mut set) = copy_set(state, name).filter(|set| set.hosts.values().any(|it| it.site != set.site)).cloned()
     else {
         let message = format!("{name} has only one site; give it an asynchronous copy first");
@@ -355,8 +359,8 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
     }
     check_not_pinned(state, name, |_| true)?;
     let is_usable = |it: &str| is_online(state, it) && is_filled(state, name, it) && !is_leaving(state, name, it);
-    let (usable, needed) =
-        (set.copies().filter(|(it, host)| host.site == site && is_usable(it)).count(), set.minimum(site));
+    let usable = set.copies().filter(|(it, host)| host.site == site && is_usable(it)).count();
+    let needed = set.minimum(site);
     if usable < needed {
         let message = format!(
             "cannot move {name} to the site of {node}: {needed} copies there must be online and filled, but only {usable} are"

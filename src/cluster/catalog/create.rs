@@ -87,7 +87,8 @@ pub enum Origin<'a> {
 /// # Errors
 /// The request is invalid, or conflicts with an existing volume or cluster resource.
 pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>) -> Result<Volume, Error> {
-    let (catalog, name) = (&edit.catalog, &request.name);
+    let catalog = &edit.catalog;
+    let name = &request.name;
     check_unused_name(catalog, name)?;
     let (mut volume, source) = match origin {
         Origin::Blank { size } => (
@@ -314,7 +315,8 @@ pub(super) fn check_room(
     let operations = catalog.volumes.values().filter_map(|volume| Some((volume, volume.operation.as_ref()?)));
     let unbuilt = operations.filter(|(_, it)| it.nodes.get(node).is_some_and(is_unbuilt));
     let promised: u64 = unbuilt.map(|(volume, it)| volume.stored_bytes(it.size)).sum();
-    let (free, percent) = (offer.usage.free.saturating_sub(promised), offer.usage.used_percent);
+    let free = offer.usage.free.saturating_sub(promised);
+    let percent = offer.usage.used_percent;
     let needed = room_for_disk(bytes);
     let message = match offer.usage.is_thin {
         true if percent >= THIN_PERCENT_MAX => format!("the thin pool {pool} on {node} is {percent}% full"),
@@ -322,7 +324,8 @@ pub(super) fn check_room(
             format!("the pool {pool} on {node} has {} free, but {} are needed", format_size(free), format_size(needed))
         }
         true if offer.usage.free < metadata_bytes(promised + bytes) => {
-            let (free, needed) = (format_size(offer.usage.free), format_size(metadata_bytes(promised + bytes)));
+            let free = format_size(offer.usage.free);
+            let needed = format_size(metadata_bytes(promised + bytes));
             format!("the thin pool {pool} on {node} has {free} free, but the metadata alone needs {needed}")
         }
         _ => return offer.lack_of_memory.clone().map_or(Ok(free), Err),
@@ -391,7 +394,8 @@ pub(super) fn mount_point(text: &str) -> Result<String, Error> {
 /// # Errors
 /// The number is out of range, or does not fit the named nodes.
 pub fn copy_count(request: &NewVolume) -> Result<usize, Error> {
-    let (named, different) = (request.nodes.len(), BTreeSet::from_iter(&request.nodes).len());
+    let named = request.nodes.len();
+    let different = BTreeSet::from_iter(&request.nodes).len();
     // One node in `--nodes` may be a mistake, so a single copy needs a second option.
     let copies = request.copies.unwrap_or(if request.is_multi_copy && named == 1 { 1 } else { different.max(PAIR) });
     if !(1..=COPIES_MAX).contains(&copies) {

@@ -50,7 +50,9 @@ impl<'a> Edit<'a> {
     /// Begins a change. `seed` must be random, because the ids of disks come from it.
     #[must_use]
     pub fn new(state: &'a ClusterState, now: Timestamp, seed: u64) -> Self {
-        let (grants, events, descriptions) = (Vec::new(), Vec::new(), Vec::new());
+        let grants = Vec::new();
+        let events = Vec::new();
+        let descriptions = Vec::new();
         Self {
             state,
             catalog: Catalog::clone(&state.catalog),
@@ -236,7 +238,8 @@ impl<'a> Edit<'a> {
             .zip(self.configuration.as_mut())
             .and_then(|(previous, next)| KeptServices::remove(&previous.services, &mut next.services));
         let revision = self.take_revision(node).map(Arc::new);
-        let (before, after) = (&self.state.catalog, &self.catalog);
+        let before = &self.state.catalog;
+        let after = &self.catalog;
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
         let added = after.tombstones.iter().filter(|(id, it)| before.tombstones.get(*id) != Some(*it));

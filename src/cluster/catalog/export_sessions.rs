@@ -81,7 +81,8 @@ fn oldest_dispensable(sessions: &[ExportSession], new: &ExportSession, open: &[u
 /// # Errors
 /// The client may not write, or another program is the writer.
 pub fn begin_session(name: &str, volume: &mut Volume, new: &NewSession, open: &[u64]) -> Result<bool, SessionRefusal> {
-    let (name, record) = (name.to_owned(), &new.record);
+    let name = name.to_owned();
+    let record = &new.record;
     let permitted = volume.exports.iter().find(|(_, it)| {
         let may_write = !it.is_read_only && volume.valid_serials(it).contains(&new.serial);
         it.fingerprint == new.fingerprint && (may_write || !record.is_writer)

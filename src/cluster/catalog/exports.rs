@@ -37,7 +37,8 @@ pub struct NewExport {
 /// # Errors
 /// An argument is invalid, the certificate does not fit the client's name, or the volume has another writer.
 pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Result<bool, Error> {
-    let (client, volume) = (&request.client, edit.catalog.volume(name)?);
+    let client = &request.client;
+    let volume = edit.catalog.volume(name)?;
     check_arguments(request)?;
     let old = volume.exports.get(client);
     let was_read_only = old.is_some_and(|it| it.is_read_only);

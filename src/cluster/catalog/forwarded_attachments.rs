@@ -70,9 +70,12 @@ pub fn plan_attach(
         None => admit_volume(edit, name)?,
     };
     let forwarding = Some(Forwarding { snapshot: snapshot.map(str::to_owned), size, ..Forwarding::default() });
-    let (id, since, node, owner) = (edit.random(), edit.now, node.to_owned(), owner.map(str::to_owned));
-    let (attachment, volume) =
-        (Attachment { id, node, owner, since, forwarding, ..Attachment::default() }, edit.volume(name)?);
+    let id = edit.random();
+    let since = edit.now;
+    let node = node.to_owned();
+    let owner = owner.map(str::to_owned);
+    let attachment = Attachment { id, node, owner, since, forwarding, ..Attachment::default() };
+    let volume = edit.volume(name)?;
     if snapshot.is_none() && volume.attachment.is_none() {
         volume.attachment = Some(attachment);
     } else {
@@ -98,7 +101,8 @@ fn check_no_rival(name: &str, volume: &Volume, node: &str, purpose: Purpose<'_>)
     if writer.forwarding.is_none() {
         return Err(Writer::Attachment(writer).refusal(name));
     }
-    let (source, is_transient) = (&writer.node, volume.attachments().any(|it| it.detach.is_some()));
+    let source = &writer.node;
+    let is_transient = volume.attachments().any(|it| it.detach.is_some());
     let (message, detach) = match (purpose, volume.incoming().map(|it| &it.node)) {
         (Purpose::Writer, _) if source != node => (
             format!("{name} is attached on {source}; detach it first, or add --incoming for a live migration"),
@@ -240,7 +244,8 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, path: &str, size:
     }
     (forwarding.size, forwarding.confirmed_by) = (size, state.start_of(node));
     if device.replace(path.into()).is_none() {
-        let (node, snapshot) = (node.clone(), forwarding.snapshot.clone());
+        let node = node.clone();
+        let snapshot = forwarding.snapshot.clone();
         edit.event(EventKind::VolumeAttached, &attached_name(name, snapshot.as_deref()), &node, "");
         if let (Ok(volume), None) = (edit.volume(name), snapshot) {
             volume.lost_attachments.remove(&node);

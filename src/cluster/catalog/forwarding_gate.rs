@@ -60,7 +60,8 @@ impl<'a> Access<'a> {
             may_write,
             route,
         });
-        let (request, alternatives) = (requests.next(), requests.collect());
+        let request = requests.next();
+        let alternatives = requests.collect();
         let others = volume.hosts().filter(|(node, _)| **node != attachment.node);
         let starts = others.filter_map(|(node, _)| state.start_of(node));
         let stamp = starts.flat_map(|start| [start.counter, start.random]).fold(0, u64::wrapping_add);

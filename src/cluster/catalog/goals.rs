@@ -25,7 +25,8 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
     if let Goal::Evacuated { .. } = record.goal {
         return super::is_evacuated(state, record.object.as_deref()?).then_some(Ok(()));
     }
-    let (name, node) = (record.volume.as_deref()?, record.object.as_deref().unwrap_or_default());
+    let name = record.volume.as_deref()?;
+    let node = record.object.as_deref().unwrap_or_default();
     let Some(volume) = state.catalog.volumes.get(name) else {
         return match record.goal {
             Goal::Committed => Some(Ok(())),

@@ -80,7 +80,8 @@ fn check_disks_are_unused(edit: &Edit<'_>, import: &Import) -> Result<(), Error>
 
 /// Returns the volume with the checks, the port and the nodes of `volume create`, and with the found disk as one copy.
 fn place_copies(edit: &mut Edit<'_>, name: &str, import: &Import, offers: &NodeOffers) -> Result<Volume, Error> {
-    let (mut settings, mut offers) = (import.settings.clone(), offers.clone());
+    let mut settings = import.settings.clone();
+    let mut offers = offers.clone();
     if let Some(own) = offers.get_mut(&import.node) {
         // This node needs no room.
         (own.usage.free, own.usage.used_percent) = (u64::MAX, 0);

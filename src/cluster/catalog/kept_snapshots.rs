@@ -31,7 +31,8 @@ const BLANK_BYTES: u64 = 1 << 20;
 /// # Errors
 /// The volume is in use or busy, has a mount or a virtual IP, or has too few copies online.
 pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) -> Result<Option<u64>, Error> {
-    let (state, volume) = (edit.state, edit.catalog.volume(name)?);
+    let state = edit.state;
+    let volume = edit.catalog.volume(name)?;
     if !has_snapshots(volume) {
         return plan_delete(edit, name, false);
     }

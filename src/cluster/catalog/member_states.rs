@@ -29,7 +29,8 @@ const SELECTOR_ATTRIBUTE: &str = "kubernetes-selector";
 
 /// The records as the leader has to store them at the time `now`.
 pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<String, MemberRecord> {
-    let (catalog, mut records) = (&state.catalog, BTreeMap::new());
+    let catalog = &state.catalog;
+    let mut records = BTreeMap::new();
     let offline = state.status.nodes.keys().filter(|node| !is_online(state, node));
     for node in catalog.members.keys().chain(offline) {
         let hosted = || catalog.volumes.values().filter(|volume| volume.host(node).is_some());
@@ -65,7 +66,8 @@ fn store(records: &mut BTreeMap<String, MemberRecord>, node: &str, record: Membe
 /// # Errors
 /// The name is not that of a node, an online node would be gone, or a leaving node would restart.
 pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) -> Result<(), Error> {
-    let (state, mut record) = (edit.state, current_record(edit.state, node));
+    let state = edit.state;
+    let mut record = current_record(edit.state, node);
     check_node(state, node).or_else(|error| if error.kind == ErrorKind::Unavailable { Ok(()) } else { Err(error) })?;
     match wanted {
         MemberState::Storing | MemberState::AttachOnly => {

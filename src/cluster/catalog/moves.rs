@@ -19,7 +19,8 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
     {
         forwarding.attracts_primary = Some(own == node);
     }
-    let (state, volume) = (edit.state, edit.catalog.volume(name)?);
+    let state = edit.state;
+    let volume = edit.catalog.volume(name)?;
     check_node(state, node)?;
     if holder(state, name) == Some(node) && !is_moving(state, name) {
         return Ok(());

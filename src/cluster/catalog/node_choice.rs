@@ -43,7 +43,9 @@ struct Candidate {
 
 impl Candidates {
     fn find(edit: &Edit<'_>, volume: &Volume, pool: &str, snapshot: Option<&Snapshot>, offers: &NodeOffers) -> Self {
-        let (configuration, mut nodes, mut objections) = (edit.configuration(), Vec::new(), Vec::new());
+        let configuration = edit.configuration();
+        let mut nodes = Vec::new();
+        let mut objections = Vec::new();
         for node in configuration.nodes.iter().map(|node| &node.name).filter(|node| volume.host(node).is_none()) {
             match free_space(edit, &configuration, (pool, node), volume.stored_bytes(volume.size), offers) {
                 Ok(free) => {
@@ -103,7 +105,8 @@ fn zone_of<'a>(configuration: &'a Configuration, node: &str) -> Option<&'a str> 
 /// A zone with several copies of a volume, and their nodes, if another zone with the volume's pool has no copy.
 #[must_use]
 pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<String>)> {
-    let (configuration, volume) = (effective::written(state), state.catalog.volumes.get(name)?);
+    let configuration = effective::written(state);
+    let volume = state.catalog.volumes.get(name)?;
     let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in configuration.nodes.iter().map(|node| &node.name) {
         let has_copy = volume.copies.contains_key(node) && !will_leave(state, name, node);
@@ -237,7 +240,9 @@ pub(super) fn choose_nodes(
     snapshot: Option<&Snapshot>,
     offers: &NodeOffers,
 ) -> Result<Vec<String>, Error> {
-    let (name, copies, mut nodes) = (&request.name, copy_count(request)?, request.nodes.clone());
+    let name = &request.name;
+    let copies = copy_count(request)?;
+    let mut nodes = request.nodes.clone();
     let candidates = Candidates::find(edit, volume, &volume.pool, snapshot, offers);
     for node in &nodes {
         free_space(edit, &candidates.configuration, (&volume.pool, node), volume.stored_bytes(volume.size), offers)?;

@@ -29,7 +29,8 @@ pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: 
 
 /// The id of an operator's constraint that forbids the promotion of a volume on a node.
 pub(super) fn promotion_ban(state: &ClusterState, name: &str, node: &str, now: Timestamp) -> Option<String> {
-    let (configuration, status) = (effective::compiled(&effective::written(state)), scheduler_status(state));
+    let configuration = effective::compiled(&effective::written(state));
+    let status = scheduler_status(state);
     let service = volume_service(&configuration, name)?;
     Scheduler::new(&configuration, &[], &status, now).promotion_ban(&service, node).map(str::to_owned)
 }
@@ -61,7 +62,8 @@ pub(super) fn check_new_copy_may_run(
 ) -> Result<(), Error> {
     check_not_banned(state, name, node)?;
     let Some(stored) = state.configuration().filter(|it| !it.location_rules.is_empty()) else { return Ok(()) };
-    let (configuration, status) = (effective::compiled(&effective::written(state)), scheduler_status(state));
+    let configuration = effective::compiled(&effective::written(state));
+    let status = scheduler_status(state);
     let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
     let scheduler = Scheduler::new(&configuration, &[], &status, now);
     let bans = scheduler.placement_bans(&service, node);
@@ -97,7 +99,8 @@ pub(super) struct Demands {
 }
 
 pub(super) fn demands(state: &ClusterState, name: &str, now: Timestamp) -> Demands {
-    let (configuration, status) = (effective::compiled(&effective::written(state)), scheduler_status(state));
+    let configuration = effective::compiled(&effective::written(state));
+    let status = scheduler_status(state);
     let mut bound = effective::dependents(&configuration);
     for (service, volume) in effective::granted_volumes(&configuration) {
         bound.entry(volume).or_default().push(service);

@@ -69,7 +69,8 @@ pub fn pool_nodes(state: &ClusterState, pool: &Pool) -> Vec<String> {
 /// An argument is invalid, the name or the storage belongs to another pool, or a node is offline.
 pub fn plan_pool(state: &ClusterState, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<PoolPlan, Error> {
     check_name("pool", name)?;
-    let (catalog, kind) = (&state.catalog, checked_kind(kind)?);
+    let catalog = &state.catalog;
+    let kind = checked_kind(kind)?;
     if catalog.pool_kind(name).is_some_and(|existing| existing != kind) {
         return Err(Error::new(format!("pool {name} already exists")).with_kind(ErrorKind::Conflict).next("pool list"));
     }
@@ -154,7 +155,8 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, Error> {
         return Err(Error::of(ErrorKind::InUse, message).next("volume list"));
     }
     if let Some(tombstone) = edit.catalog.tombstones.values().find(|it| is_inside(&it.disk)) {
-        let (node, volume) = (&tombstone.node, &tombstone.disk.volume);
+        let node = &tombstone.node;
+        let volume = &tombstone.disk.volume;
         let message = format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}");
         if is_online(edit.state, node) {
             return Err(Error::of(ErrorKind::Busy, message).next("status"));

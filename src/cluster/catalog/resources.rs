@@ -38,7 +38,8 @@ pub fn keep_hosts_running(catalog: &Catalog, change: &mut ConfigurationChange) {
         let Some((name, volume)) = volumes.get(&inner.id).and_then(|name| catalog.volumes.get_key_value(name)) else {
             continue;
         };
-        let (id, hosts) = (&clone.id, volume.hosts().count());
+        let id = &clone.id;
+        let hosts = volume.hosts().count();
         if clone.meta.clone_max.is_some_and(|limit| limit < hosts) {
             clone.meta.clone_max = Some(hosts);
             change.hints.push(format!("{id} keeps clone-max={hosts}, one for each host; to remove a host, run `shimai volume remove-copy {name} NODE`"));
@@ -74,7 +75,8 @@ pub(super) fn clone_max_command(configuration: &Configuration, name: &str, hosts
 pub(super) fn mount_command(name: &str, mount: &Mount) -> String {
     let options =
         mount.options.as_ref().map(|options| format!(" options={}", shell::quote(options))).unwrap_or_default();
-    let (id, directory) = (mount_service(name), shell::quote(&mount.directory));
+    let id = mount_service(name);
+    let directory = shell::quote(&mount.directory);
     format!("resource create {id} mount volume={name} directory={directory} fstype={}{options}", mount.fs)
 }
 
@@ -92,7 +94,8 @@ pub(super) fn own_services(configuration: &Configuration, name: &str, volume: &V
 
 /// The primitives that need a volume, other than its own.
 pub(super) fn foreign_users(configuration: &Configuration, name: &str, volume: &Volume) -> Vec<String> {
-    let (own, compiled) = (own_services(configuration, name, volume), effective::compiled(configuration));
+    let own = own_services(configuration, name, volume);
+    let compiled = effective::compiled(configuration);
     let is_own = |id: &str| effective::primitives(&compiled, id).iter().any(|it| own.contains(it));
     let ordered = compiled.orders.iter().filter(|order| is_own(&order.first));
     let mut users: BTreeSet<String> = ordered.flat_map(|order| effective::primitives(&compiled, &order.then)).collect();

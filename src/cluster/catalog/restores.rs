@@ -206,7 +206,8 @@ pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) 
         return Err(superseded(name));
     }
     cancel_scheduled_snapshot(edit, name);
-    let (id, volume) = (edit.random(), edit.volume(name)?);
+    let id = edit.random();
+    let volume = edit.volume(name)?;
     check_snapshots_are_finished(name, volume)?;
     volume.awaits_format = false;
     let earlier = volume.restore.take().filter(|it| it.stage != RestoreStage::Saving);
@@ -230,7 +231,8 @@ pub fn request_restore_snapshot(edit: &mut Edit<'_>, name: &str, id: u64) -> Res
     let volume = edit.volume(name)?;
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix(SNAPSHOT_PREFIX)?.parse::<u32>().ok()).max();
     // The record refuses every other snapshot.
-    let (snapshot, record) = (format!("{SNAPSHOT_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1), volume.restore.take());
+    let snapshot = format!("{SNAPSHOT_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1);
+    let record = volume.restore.take();
     let snapshot_id = request_snapshot(edit, name, &snapshot, false)?;
     edit.volume(name)?.restore = record.map(|record| Restore { snapshot: Some(snapshot_id), ..record });
     Ok(Some((snapshot, snapshot_id)))
@@ -250,7 +252,8 @@ pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<
 /// # Errors
 /// Another writer has taken over, or the Primary has changed.
 pub fn finish_restore(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), Error> {
-    let (record, mut volume) = (current(edit, name, id)?.clone(), edit.volume(name)?.clone());
+    let record = current(edit, name, id)?.clone();
+    let mut volume = edit.volume(name)?.clone();
     if record.stage == RestoreStage::Undoing {
         edit.event(EventKind::RolledBack, name, &record.node, restore_snapshot(&volume).map_or("", String::as_str));
     } else {
@@ -270,7 +273,8 @@ pub fn take_over_restore(
     node: &str,
     may_undo: bool,
 ) -> Option<(u64, String)> {
-    let (new_id, is_primary) = (edit.random(), holder(edit.state, name) == Some(node));
+    let new_id = edit.random();
+    let is_primary = holder(edit.state, name) == Some(node);
     let volume = edit.catalog.volumes.get_mut(name)?;
     let snapshot =
         restore_snapshot(volume).filter(|it| may_undo && volume.snapshots[*it].parts.contains_key(node)).cloned();

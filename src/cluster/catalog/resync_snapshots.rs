@@ -59,7 +59,9 @@ pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part
     if edit.volume(volume)?.snapshots.contains_key(&name) {
         delete_snapshot(edit, volume, &name)?;
     }
-    let (id, at, incarnation) = (edit.random(), edit.now, edit.state.start_of(node));
+    let id = edit.random();
+    let at = edit.now;
+    let incarnation = edit.state.start_of(node);
     let entry = edit.volume(volume)?;
     // Each copy has at most one snapshot for a resync, so those may exceed the limit.
     if entry.snapshots.len() >= SNAPSHOTS_MAX && !name.starts_with(RESYNC_PREFIX) {
@@ -100,7 +102,8 @@ pub fn has_resync_to_finish(state: &ClusterState, volume: &str, node: &str) -> b
 ///
 /// `ended` is the state when the resync ended. The next resync may have taken its own snapshot since then.
 pub fn finish_resync(edit: &mut Edit<'_>, ended: &ClusterState, volume: &str, node: &str) {
-    let (epoch, name) = (last_forced_epoch(ended, volume), [RESYNC_PREFIX, node].concat());
+    let epoch = last_forced_epoch(ended, volume);
+    let name = [RESYNC_PREFIX, node].concat();
     if let Some(copy) = edit.catalog.volumes.get_mut(volume).and_then(|entry| entry.copies.get_mut(node)) {
         copy.forced_epoch = copy.forced_epoch.max(epoch);
     }

@@ -84,7 +84,8 @@ pub(super) fn record_return(
     listed: Option<&ReturningDisk>,
     unlisted: &[ReturningDisk],
 ) -> Option<()> {
-    let (state, mut volume) = (edit.state, edit.catalog.volumes.get(name)?.clone());
+    let state = edit.state;
+    let mut volume = edit.catalog.volumes.get(name)?.clone();
     let awaits_force = awaits_force(state, name);
     // The log is known to be current about a copy that is in sync, or has missed an operation.
     let may_be_newer = !is_in_sync(state, name, node) && volume.copies.get(node)?.backlog.old_data.is_none();

@@ -164,7 +164,8 @@ fn has_backup_options(schedule: &Schedule) -> bool {
 /// Checks the settings that [`new_schedule`] does not know.
 fn check_settings(id: &ScheduleId, schedule: &Schedule) -> Result<(), Error> {
     id.name.iter().chain(&schedule.from_snapshot).try_for_each(|name| check_name("schedule", name))?;
-    let (refuse, every) = (|message: &str| Err(Error::usage(message)), schedule.every_seconds);
+    let refuse = |message: &str| Err(Error::usage(message));
+    let every = schedule.every_seconds;
     if id.name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
         refuse(&format!("a name may have at most {NAME_BYTES_MAX} bytes"))
     } else if schedule.at_seconds.is_some() && !every.is_multiple_of(DAY_SECONDS) && !DAY_SECONDS.is_multiple_of(every)

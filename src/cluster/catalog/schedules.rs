@@ -112,7 +112,8 @@ fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> O
         .volumes
         .get(volume)
         .filter(|it| it.operation.is_none() && it.restore.is_none() && !it.needs_resize)?;
-    let (runner, is_primary) = (job_runner(state, volume)?, holder(state, volume) == Some(node));
+    let runner = job_runner(state, volume)?;
+    let is_primary = holder(state, volume) == Some(node);
     let is_verifying =
         || record.all_schedules().any(|(id, it)| id.job == JobKind::Verify && claimed_by(state, it).is_some());
     let may_start = |job: JobKind, schedule: &Schedule| match job {
@@ -175,7 +176,8 @@ fn backup_runner<'a>(
 
 /// Claims the next job of a volume for `node`, if one is due.
 pub fn claim_job(edit: &mut Edit<'_>, volume: &str, node: &str) {
-    let (state, now) = (edit.state, edit.now);
+    let state = edit.state;
+    let now = edit.now;
     let Some((_, id)) = next_run(state, volume, node, now).filter(|(due, _)| *due <= now) else { return };
     if let Some(schedule) = edit.catalog.volumes.get_mut(volume).and_then(|it| it.schedule_mut(&id)) {
         schedule.last_start = Some(now);

@@ -35,7 +35,8 @@ pub fn plan_mount(
     (directory, fs): (&str, Option<&str>),
     may_format: bool,
 ) -> Result<Option<u64>, Error> {
-    let (volume, configuration) = (idle_volume(edit, name)?, edit.configuration());
+    let volume = idle_volume(edit, name)?;
+    let configuration = edit.configuration();
     let request = NewVolume { mount: Some(directory.into()), fs: fs.map(str::to_owned), ..NewVolume::default() };
     // The smallest size is that of a new file system.
     let mut mount = new_mount(&request, if may_format { volume.size } else { u64::MAX }, None)?.unwrap_or_default();
@@ -185,7 +186,8 @@ pub(super) fn removal_of_record(name: &str, id: &str) -> StorageAction {
 
 /// Deletes one of the volume's own cluster resources, unless an operator has deleted or changed it.
 fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), Error> {
-    let (volume, written) = (idle_volume(edit, name)?, edit.configuration());
+    let volume = idle_volume(edit, name)?;
+    let written = edit.configuration();
     if !resources::own_services(&written, name, &volume).iter().any(|own| own == id) {
         return Ok(());
     }

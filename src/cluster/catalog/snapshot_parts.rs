@@ -115,7 +115,8 @@ impl<'a> Placement<'a> {
     }
 
     fn due_change(&self, node: &str, presence: &PartPresence) -> Option<PartChange> {
-        let (snapshot, receivers) = (self.snapshot, self.receivers());
+        let snapshot = self.snapshot;
+        let receivers = self.receivers();
         let is_present = snapshot.parts.get(node).and_then(|part| presence.get(&part.disk.id)).copied();
         if is_present == Some(false) {
             return Some(PartChange::MarkMissing(node.into()));
@@ -218,7 +219,9 @@ pub fn record_transfer(edit: &mut Edit<'_>, volume: &str, node: &str, disk: Disk
         return;
     }
     let Some(new) = snapshot.incoming.remove(node) else { return };
-    let (name, id, old) = (name.clone(), snapshot.id, take_part(snapshot, node));
+    let name = name.clone();
+    let id = snapshot.id;
+    let old = take_part(snapshot, node);
     snapshot.parts.insert(node.into(), ready_part(Disk { path: path.into(), ..new }));
     if let Some(old) = old {
         edit.retire(node, old, Cause::InSnapshots(vec![id]));

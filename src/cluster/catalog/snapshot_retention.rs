@@ -198,7 +198,8 @@ impl SnapshotRetention {
 
     /// The snapshot to delete because the run has left too little room in a pool, and the message.
     fn beyond_room(&self, catalog: &Catalog, record: &Volume, change: &PoolChange) -> Option<(String, String)> {
-        let (PoolChange { node, pool, before, after, is_merge_blocked }, volume) = (change, &self.volume);
+        let PoolChange { node, pool, before, after, is_merge_blocked } = change;
+        let volume = &self.volume;
         let mut stored = in_order(record, &self.series, Some(&self.newest));
         let count = stored.len();
         stored.retain(|(_, it)| it.parts.get(node).is_some_and(|part| part.disk.pool.as_ref() == Some(pool)));
@@ -206,7 +207,8 @@ impl SnapshotRetention {
         stored.last().filter(|(name, _)| **name == self.newest)?;
         // Only the newest snapshot can go without a merge.
         let candidates = &stored[if *is_merge_blocked { stored.len() - 1 } else { 0 }..];
-        let (name, has_older) = (self.first_to_go(catalog, candidates)?, stored.len() > 1);
+        let name = self.first_to_go(catalog, candidates)?;
+        let has_older = stored.len() > 1;
         if after.is_thin {
             let percent = after.used_percent;
             let is_due = percent >= THIN_PERCENT_HIGH && count > self.count_before
@@ -261,7 +263,8 @@ pub(super) fn keeps_room(
 
 /// The free space for the largest rollback in a pool that would fit if `reclaimable` more bytes were free.
 fn rollback_room(catalog: &Catalog, PoolChange { node, pool, after, .. }: &PoolChange, reclaimable: u64) -> u64 {
-    let (mut unallocated, mut needs) = (after.total, Vec::new());
+    let mut unallocated = after.total;
+    let mut needs = Vec::new();
     for volume in catalog.volumes.values() {
         let Some(copy) = volume.copies.get(node) else { continue };
         if copy.disk.pool.as_ref() == Some(pool) {

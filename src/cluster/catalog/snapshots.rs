@@ -52,7 +52,8 @@ pub fn request_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str, is_schedu
             format!("invalid snapshot name {name:?}: the cluster deletes snapshots that begin with {RESYNC_PREFIX}");
         return Err(Error::usage(message));
     }
-    let (state, record) = (edit.state, edit.catalog.volume(volume)?.clone());
+    let state = edit.state;
+    let record = edit.catalog.volume(volume)?.clone();
     if record.snapshots.contains_key(name) {
         let message = format!("the snapshot {volume}@{name} already exists");
         return Err(Error::of(ErrorKind::Exists, message).next(format!("snapshot list {volume}")));
@@ -110,7 +111,8 @@ pub fn request_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str, is_schedu
         let message = format!("{volume} has no copy that is online and in sync");
         return Err(Error::new(message).next(format!("why {volume}")));
     }
-    let (id, record) = (snapshot.id, edit.volume(volume)?);
+    let id = snapshot.id;
+    let record = edit.volume(volume)?;
     record.snapshots.insert(name.into(), snapshot);
     record.failure = None;
     Ok(id)
@@ -134,7 +136,8 @@ pub fn begin_snapshot(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str) ->
 
 /// Records the outcome of the capture that `node` has coordinated, and discards the parts that are not of its instant.
 pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, outcome: &Result<Capture, String>) {
-    let (epoch, now) = (held_epoch(edit.state, volume, node), edit.now);
+    let epoch = held_epoch(edit.state, volume, node);
+    let now = edit.now;
     let awaits_format = edit.catalog.volumes.get(volume).is_some_and(|it| it.awaits_format);
     let Some((_, snapshot)) = find(edit, volume, id) else { return };
     if !matches!(&snapshot.state, SnapshotState::Taking { node: coordinator, .. } if coordinator == node) {

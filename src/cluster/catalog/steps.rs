@@ -149,13 +149,16 @@ fn steps_in(state: &ClusterState, catalog: &Catalog, node: &str, name: &str) -> 
 }
 
 fn operation_step(volume: &Volume, operation: &Operation, node: &str) -> Option<Step> {
-    let (progress, id, size) = (operation.nodes.get(node)?, operation.id, operation.size);
+    let progress = operation.nodes.get(node)?;
+    let id = operation.id;
+    let size = operation.size;
     match progress.stage {
         Stage::Planned if operation.kind == OperationKind::Grow => {
             Some(Step::ExtendDisk { operation: id, disk: volume.copies.get(node)?.disk.clone(), size })
         }
         Stage::Planned => {
-            let (disk, source) = (progress.new_disk.clone()?, progress.source.clone());
+            let disk = progress.new_disk.clone()?;
+            let source = progress.source.clone();
             Some(Step::BuildDisk { operation: id, disk, source, size, generation: operation.generation })
         }
         Stage::Prepared if operation.stops_on(node) => {

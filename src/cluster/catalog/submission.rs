@@ -156,7 +156,8 @@ impl Submission {
             return Err(self.key_in_use());
         }
         self.check_ids(&edit.catalog)?;
-        let (value, has_changes) = (plan(edit)?, edit.has_changes());
+        let value = plan(edit)?;
+        let has_changes = edit.has_changes();
         let record = self.add_record(edit, goal, has_changes)?;
         Ok(Submitted { value, has_changes, record })
     }
@@ -186,7 +187,9 @@ impl Submission {
             let subject = record.volume.as_deref().or(record.object.as_deref()).unwrap_or(node);
             edit.event(EventKind::ChangeRequested, subject, node, &format!("{} ({})", record.caller, record.command));
         }
-        let (id, now, requests) = (record.id, edit.now, &mut edit.catalog.requests);
+        let id = record.id;
+        let now = edit.now;
+        let requests = &mut edit.catalog.requests;
         let ended = requests.iter().filter(|it| it.ended.is_some()).count();
         if requests.len() - ended >= RUNNING_MAX && !matches!(goal, Goal::Saved | Goal::Committed) {
             let message = format!("{RUNNING_MAX} operations are running, which is the limit");

@@ -119,7 +119,8 @@ impl Survivor {
     }
 
     fn restart_resources(&self, edit: &mut Edit<'_>) {
-        let (state, reason) = (edit.state, "the cluster was rebuilt");
+        let state = edit.state;
+        let reason = "the cluster was rebuilt";
         state.catalog.volumes.keys().for_each(|name| undo(edit, name, &self.node, reason));
         for request in &state.catalog.requests {
             end_request(edit, request.id, Err(Error::of(ErrorKind::Failed, reason)));
@@ -135,7 +136,8 @@ impl Survivor {
     }
 
     fn restart_volume(&self, edit: &mut Edit<'_>, name: &str, mut volume: Volume, copy: SurvivingCopy) {
-        let (disk, set) = (self.disk_of(&volume).unwrap_or_default(), copy_set_around(edit.state, name, &self.node));
+        let disk = self.disk_of(&volume).unwrap_or_default();
+        let set = copy_set_around(edit.state, name, &self.node);
         // A client with a cache may have seen newer data, and the others may have formatted and used the volume.
         (volume.contents_id, volume.attachment, volume.clients) = (Some(edit.random()), None, Vec::new());
         volume.readers.clear();

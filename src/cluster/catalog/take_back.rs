@@ -86,7 +86,8 @@ fn no_disk(name: &str, node: &str) -> Error {
 /// # Errors
 /// [`check_take_back`] fails, or the volume is busy, attached or has a Primary.
 pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size: u64) -> Result<(), Error> {
-    let (state, before) = (edit.state, idle_volume(edit, name)?);
+    let state = edit.state;
+    let before = idle_volume(edit, name)?;
     check_take_back(state, name, node)?;
     if let Some(primary) = holder(state, name).filter(|it| is_online(state, it)) {
         let message = format!("cannot take back the old disk of {name} on {node} while {primary} is the Primary");

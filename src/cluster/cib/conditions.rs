@@ -30,7 +30,8 @@ struct RuleContext<'a> {
 pub(super) fn evaluate(mut configuration: Element, now: Option<Timestamp>) -> Result<Element, CibError> {
     let general = RuleContext { now, primitive: None, operation: None };
     let defaults = |name: &str| configuration.child(name).filter(|it| it.children.iter().any(is_selective)).cloned();
-    let (resources, operations) = (defaults("rsc_defaults"), defaults("op_defaults"));
+    let resources = defaults("rsc_defaults");
+    let operations = defaults("op_defaults");
     if let Some(excess) = resources.iter().chain(&operations).find_map(|it| it.children.get(DEFAULT_SETS_MAX)) {
         return Err(excess.unsupported());
     }

@@ -274,7 +274,8 @@ fn read_node(element: &Element) -> Result<Node, CibError> {
     if element.attribute("type").is_some_and(|kind| !matches!(kind, "member" | "normal")) {
         return Err(element.unsupported_attribute("type"));
     }
-    let (mut attributes, mut capacity) = (BTreeMap::new(), BTreeMap::new());
+    let mut attributes = BTreeMap::new();
+    let mut capacity = BTreeMap::new();
     for set in &element.children {
         match set.name.as_str() {
             "instance_attributes" => attributes.extend(self::attributes(set)?),

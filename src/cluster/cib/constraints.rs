@@ -113,11 +113,14 @@ fn read_location(element: &Element, known: &BTreeSet<String>, into: &mut Configu
         if !rules.is_empty() {
             continue;
         }
-        let (node, score) = (node(element, &into.nodes)?.to_owned(), score(element)?);
+        let node = node(element, &into.nodes)?.to_owned();
+        let score = score(element)?;
         if discovery == Discovery::Always {
             into.locations.push(Location { is_for_promoted, ..Location::new(id, service, node, score) });
         } else {
-            let (attribute, relation, kind) = ("#uname".into(), Relation::Equal, ValueKind::Text);
+            let attribute = "#uname".into();
+            let relation = Relation::Equal;
+            let kind = ValueKind::Text;
             let rule = Rule::Attribute { attribute, relation, value: node, kind };
             into.location_rules.push(LocationRule {
                 id,
@@ -226,10 +229,12 @@ fn read_order(element: &Element, known: &BTreeSet<String>, into: &mut Configurat
         "require-all",
     ])?;
     let id = element.required("id")?.into();
-    let (first, then) = (service(element, "first", known)?, service(element, "then", known)?);
+    let first = service(element, "first", known)?;
+    let then = service(element, "then", known)?;
     let first_action = ordered_action(element, "first-action", OrderedAction::Start)?;
     let then_action = ordered_action(element, "then-action", first_action)?;
-    let (kind, is_symmetric) = (order_kind(element)?, flag(element, "symmetrical", true)?);
+    let kind = order_kind(element)?;
+    let is_symmetric = flag(element, "symmetrical", true)?;
     // `require-all` only matters for clones, because other services have a single instance.
     let is_clone = |service: &Service| service.id == first && matches!(service.kind, ServiceKind::Clone(_));
     let require_all = flag(element, "require-all", true)? || !into.services.iter().any(is_clone);
@@ -258,6 +263,7 @@ fn read_order_set(element: &Element, known: &BTreeSet<String>) -> Result<OrderSe
             needs_all: flag(set, "require-all", true)?,
         });
     }
-    let (kind, is_symmetric) = (order_kind(element)?, flag(element, "symmetrical", true)?);
+    let kind = order_kind(element)?;
+    let is_symmetric = flag(element, "symmetrical", true)?;
     Ok(OrderSet { id: element.required("id")?.into(), kind, is_symmetric, sets })
 }

@@ -116,8 +116,8 @@ fn remove_simulation_only(element: &mut Element, errors: &mut Vec<CibError>) {
         }
     } else if element.name == "meta_attributes" {
         element.children.retain(|pair| {
-            let (name, value) =
-                (pair.attribute("name").unwrap_or_default(), pair.attribute("value").unwrap_or_default());
+            let name = pair.attribute("name").unwrap_or_default();
+            let value = pair.attribute("value").unwrap_or_default();
             let is_unsupported =
                 matches!((name, boolean(value)), ("globally-unique", Some(true)) | ("collocated", Some(false)));
             let set = "meta_attributes".into();

@@ -138,7 +138,8 @@ impl Normalizer<'_> {
             ("migration-threshold", _) if Score::parse_lenient(value) < Score::ZERO => Some("1".into()),
             _ => kind.interpret(value),
         };
-        let (name, value) = (name.to_owned(), value.to_owned());
+        let name = name.to_owned();
+        let value = value.to_owned();
         match &meaning {
             None => self.warnings.push(Warning::InvalidValue { line, name, value }),
             Some(meaning) if meaning.eq_ignore_ascii_case(&value) => {}
@@ -151,7 +152,8 @@ impl Normalizer<'_> {
         let mut seen = BTreeSet::new();
         list.children.retain_mut(|operation| {
             self.operation(operation);
-            let (line, name) = (operation.line, operation.attribute("name").unwrap_or_default().to_owned());
+            let line = operation.line;
+            let name = operation.attribute("name").unwrap_or_default().to_owned();
             let interval = operation.attribute("interval").and_then(duration).unwrap_or_default();
             let warning = match interval {
                 Duration::ZERO => None,

@@ -207,7 +207,9 @@ impl Cib {
             Some(text) => Some(Timestamp(text.parse().map_err(|_| root.unsupported_attribute("execution-date"))?)),
             None => None,
         };
-        let (now, mut warnings, empty) = (execution_date.or(now), Vec::new(), Element::default());
+        let now = execution_date.or(now);
+        let mut warnings = Vec::new();
+        let empty = Element::default();
         let mut section = prepare(&root, root.child("configuration").unwrap_or(&empty), now, &mut warnings)?;
         let features = SimulationFeatures::take(&mut section, &mut warnings);
         let configuration = read_expanded(&section)?;

@@ -58,7 +58,8 @@ fn read_date(element: &Element) -> Result<Rule, CibError> {
         Some(text) => Date::parse(text).map(Some).ok_or_else(|| element.unsupported_attribute(name)),
         None => Ok(None),
     };
-    let (start, end) = (moment("start")?, moment("end")?);
+    let start = moment("start")?;
+    let end = moment("end")?;
     match element.attribute("operation") {
         // `gt` and `lt` exclude the boundary.
         Some("gt") => Ok(Rule::Between(start.map(|start| Timestamp(start.0.saturating_add(1))), None)),

@@ -149,10 +149,11 @@ impl SimulationFeatures {
         for location in configuration.location_rules.clone() {
             let ScoreSource::Attribute(attribute) = &location.worth else { continue };
             for (colour, score) in colours {
-                let (attribute, value) = (attribute.clone(), colour.to_owned());
+                let attribute = attribute.clone();
+                let value = colour.to_owned();
                 let has_colour = Rule::Attribute { attribute, relation: Relation::Equal, value, kind: ValueKind::Text };
-                let (rule, rule_score) =
-                    (Rule::All(vec![location.rule.clone(), has_colour]), ScoreSource::Score(score));
+                let rule = Rule::All(vec![location.rule.clone(), has_colour]);
+                let rule_score = ScoreSource::Score(score);
                 configuration.location_rules.push(LocationRule { rule, worth: rule_score, ..location.clone() });
             }
         }
@@ -200,7 +201,8 @@ fn take_allow_unhealthy(element: &mut Element) -> Option<bool> {
 
 /// Returns false for an option that the simulation leaves out.
 fn keep_option(pair: &mut Element, warnings: &mut Vec<Warning>) -> bool {
-    let (name, value) = (pair.attribute("name").unwrap_or_default(), pair.attribute("value").unwrap_or_default());
+    let name = pair.attribute("name").unwrap_or_default();
+    let value = pair.attribute("value").unwrap_or_default();
     let matches = |expected: &str| {
         expected == value || boolean(expected).is_some_and(|expected| boolean(value) == Some(expected))
     };

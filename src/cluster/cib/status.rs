@@ -51,11 +51,13 @@ pub(super) fn read(
         properties.filter(|it| it.attribute("name") == Some("cluster-name")).find_map(|it| it.attribute("value"));
     let mut status = Status::default();
     for (position, state) in element.named("node_state").enumerate() {
-        let (id, name) = (state.attribute("id"), state.attribute("uname"));
+        let id = state.attribute("id");
+        let name = state.attribute("uname");
         let by_id = configuration.nodes.iter().find(|node| Some(node.id.as_str()) == id);
         let by_name = || configuration.nodes.iter().find(|node| id.is_some() && Some(node.name.as_str()) == name);
         let Some(node) = by_id.or_else(by_name) else {
-            let (element, node) = (state.name.clone(), name.or(id).unwrap_or_default().into());
+            let element = state.name.clone();
+            let node = name.or(id).unwrap_or_default().into();
             parser.warnings.push(Warning::UnknownNode { line: state.line, element, node });
             continue;
         };
@@ -91,7 +93,8 @@ impl StatusParser<'_> {
         let mut node = NodeStatus::default();
         let mut active = Vec::new();
         for resource in state.descendants("lrm_resource") {
-            let (id, records) = (resource.required("id")?, history::read(resource)?);
+            let id = resource.required("id")?;
+            let records = history::read(resource)?;
             active.extend(history::is_active(&records).then_some(id));
             self.add_history(&mut node.history, id, records);
         }
@@ -110,7 +113,8 @@ impl StatusParser<'_> {
     fn read_membership(&self, state: &Element, configured: &Node, node: &mut NodeStatus) {
         let has =
             |name: &str| node.attributes.get(name).or(configured.attributes.get(name)).is_some_and(|it| is_set(it));
-        let (is_shutting_down, is_terminated) = (has("shutdown"), has("terminate"));
+        let is_shutting_down = has("shutdown");
+        let is_terminated = has("terminate");
         node.is_member = state.attribute("in_ccm").is_some_and(is_set);
         node.has_manager = state.attribute("crmd").is_some_and(is_set);
         node.is_expected = state.attribute("expected") == Some("member");

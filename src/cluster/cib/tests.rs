@@ -140,7 +140,8 @@ fn transient(name: &str, value: &str) -> String {
 /// A history of operations, each with its `op-status` and exit code.
 fn history(id: &str, records: &[(&str, i8, u8)]) -> String {
     let record = |(call, (operation, status, code)): (i32, &(&str, i8, u8))| {
-        let (call, expected) = (if *status == -1 { -1 } else { call }, if *operation == "monitor" { 7 } else { 0 });
+        let call = if *status == -1 { -1 } else { call };
+        let expected = if *operation == "monitor" { 7 } else { 0 };
         format!(
             "<lrm_rsc_op operation='{operation}' interval='0' call-id='{call}' op-status='{status}' rc-code='{code}' \
              transition-key='1:1:{expected}:x'/>"

@@ -272,7 +272,8 @@ pub(super) fn forecast(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
         }
         Ok::<_, CommandError>(found)
     };
-    let (lost, cuts) = (all("--fail", "a member")?, all("--cut", "two members, as a-b")?);
+    let lost = all("--fail", "a member")?;
+    let cuts = all("--cut", "two members, as a-b")?;
     admin_outcome(AdminOperation::Forecast { lost, cuts, bad_disks: all("--disk-fail", "a node")? })
 }
 
@@ -424,7 +425,8 @@ pub(super) fn load(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<Han
         cursor.option(super::TEXT_PREFIX.trim_end_matches('='), "a text")?.map(|argument| argument.text.to_owned());
     // The manager acts on it.
     cursor.flag(DRY_RUN);
-    let (replaces, is_forced) = (cursor.flag("--replace"), cursor.flag("--force"));
+    let replaces = cursor.flag("--replace");
+    let is_forced = cursor.flag("--force");
     admin_outcome(AdminOperation::Load { file: cursor.next("a file")?.text.to_owned(), text, replaces, is_forced })
 }
 

@@ -183,7 +183,8 @@ pub(super) fn recipient_add(
 ) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("an alert")?;
     let channel = alert(draft, argument)?.channel.clone();
-    let (mut id, mut value) = (None, None);
+    let mut id = None;
+    let mut value = None;
     for pair in cursor.pairs() {
         match pair.name {
             "id" => id = Some(draft.new_name(Argument { index: pair.index, text: pair.value })?),

@@ -55,7 +55,9 @@ impl<'a> Argument<'a> {
 
     /// Returns the parsed value `read`, or an invalid-value error for this argument if it is `None`.
     pub(super) fn value<T>(self, name: &str, parsed: Option<T>, allowed: &str) -> Result<T, CommandError> {
-        let (name, value, allowed) = (name.to_owned(), self.text.to_owned(), allowed.to_owned());
+        let name = name.to_owned();
+        let value = self.text.to_owned();
+        let allowed = allowed.to_owned();
         parsed.ok_or(CommandError::Value { at: self.index, name, value, allowed })
     }
 

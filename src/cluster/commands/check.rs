@@ -153,7 +153,8 @@ fn check_operations(id: &str, primitive: &Primitive) -> Result<(), Configuration
             return Err(ConfigurationError::NoTime(id.to_owned(), operation.name.clone()));
         }
         if !seen.insert((&operation.name, operation.interval)) {
-            let (operation, interval) = (operation.name.clone(), duration(operation.interval));
+            let interval = duration(operation.interval);
+            let operation = operation.name.clone();
             return Err(ConfigurationError::Operations { service: id.to_owned(), operation, interval });
         }
     }
@@ -286,7 +287,8 @@ fn check_acyclic(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), ConfigurationE
     let successors = |id: &str| after.get(id).map_or(&[][..], Vec::as_slice).iter();
     let mut done = BTreeSet::new();
     for first in after.keys() {
-        let (mut path, mut on_path) = (vec![(*first, successors(first))], BTreeSet::from([*first]));
+        let mut path = vec![(*first, successors(first))];
+        let mut on_path = BTreeSet::from([*first]);
         while let Some((at, rest)) = path.last_mut() {
             match rest.next() {
                 Some(next) if on_path.contains(next) => {

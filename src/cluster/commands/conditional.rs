@@ -140,7 +140,8 @@ mod tests {
                 continue;
             };
             let plain = format!("{} {}", spec.path, spec.example);
-            let (line, once) = (format!("{plain} {}\n", condition.option()), after(&plain).expect(&plain));
+            let line = format!("{plain} {}\n", condition.option());
+            let once = after(&plain).expect(&plain);
             assert_eq!(after(&line).as_ref(), Some(&once), "{line}");
             assert!(is_same_configuration(&once, &after(&line.repeat(2)).expect(&line)), "{line}");
         }

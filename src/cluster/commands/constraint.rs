@@ -138,7 +138,9 @@ pub(super) fn location_add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -
     }
     if discovery != Discovery::Always {
         let Location { id, service, node, score, is_for_promoted, .. } = location;
-        let (attribute, relation, kind) = ("#uname".into(), Relation::Equal, ValueKind::Text);
+        let attribute = "#uname".into();
+        let relation = Relation::Equal;
+        let kind = ValueKind::Text;
         let rule = Rule::Attribute { attribute, relation, value: node, kind };
         let message = format!("{id} was created");
         let rule_score = ScoreSource::Score(score);
@@ -194,7 +196,8 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
             _ => return Err(pair.unknown("option here", ["score", "id", "rsc-role", "with-rsc-role"])),
         }
     }
-    let (id, prefix) = (id.unwrap_or_default(), colocation_name(&dependent, &primary, strength));
+    let id = id.unwrap_or_default();
+    let prefix = colocation_name(&dependent, &primary, strength);
     let message = match strength {
         Score::ALWAYS => format!("{dependent} runs only where {primary} runs"),
         Score::NEVER => format!("{dependent} never runs where {primary} runs"),
@@ -221,7 +224,10 @@ pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
     }
     let first_action = first_action.unwrap_or(OrderedAction::Start);
     let then_action = then_action.unwrap_or(OrderedAction::Start);
-    let (mut id, mut kind, mut is_symmetric, mut require_all) = (None, OrderKind::Mandatory, true, true);
+    let mut id = None;
+    let mut kind = OrderKind::Mandatory;
+    let mut is_symmetric = true;
+    let mut require_all = true;
     for pair in cursor.pairs() {
         match pair.name {
             "kind" => kind = order_kind(pair)?,
@@ -235,7 +241,8 @@ pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
         }
     }
     let is_mandatory = kind == OrderKind::Mandatory;
-    let (id, prefix) = (id.unwrap_or_default(), order_name(&first, &then, is_mandatory));
+    let id = id.unwrap_or_default();
+    let prefix = order_name(&first, &then, is_mandatory);
     let message = format!("{} {first} comes before {} {then}", action(first_action), action(then_action));
     if kind == OrderKind::Serialize || !require_all {
         let alone = |service, action, require_all| {

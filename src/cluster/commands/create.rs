@@ -184,7 +184,8 @@ pub(super) fn device(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
         (!kind.is_empty() && !kind.contains([':', '/'])).then_some(()),
         "a program such as fence_ipmilan",
     )?;
-    let (is_disabled, is_bare) = (cursor.flag("--disabled"), cursor.flag("--no-default-ops"));
+    let is_disabled = cursor.flag("--disabled");
+    let is_bare = cursor.flag("--no-default-ops");
     let mut body = ResourceBody::new(draft, &format!("stonith:{kind}"));
     body.read(cursor)?;
     if is_disabled {

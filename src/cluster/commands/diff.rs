@@ -10,9 +10,11 @@ use crate::configuration::Configuration;
 /// equal.
 #[must_use]
 pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> {
-    let (shown, others) = (render(&without_secrets(before)), render(&without_secrets(after)));
+    let shown = render(&without_secrets(before));
+    let others = render(&without_secrets(after));
     let mut lines = Vec::new();
-    let (mut old, mut new) = (shown.as_slice(), others.as_slice());
+    let mut old = shown.as_slice();
+    let mut new = others.as_slice();
     for longest_common_subsequence in longest_common_subsequence(&shown, &others) {
         for (sign, side) in [('-', &mut old), ('+', &mut new)] {
             let end = side
@@ -42,7 +44,9 @@ fn longest_common_subsequence<'a>(one: &'a [String], other: &[String]) -> Vec<&'
             lengths[i][j] = best;
         }
     }
-    let (mut i, mut j, mut found) = (0, 0, Vec::new());
+    let mut i = 0;
+    let mut j = 0;
+    let mut found = Vec::new();
     while i < one.len() && j < other.len() {
         if one[i] == other[j] {
             found.push(&one[i]);

@@ -142,7 +142,9 @@ fn check_address_order(service: &Service, found: &mut Vec<Hazard>) {
         // Some servers need the address to bind to it, so report only an address before a file system.
         && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILE_SYSTEM_AGENTS.contains(&kind(it))))
     {
-        let (group, address, last) = (&group.id, &members[first].id, &members[last].id);
+        let group = &group.id;
+        let address = &members[first].id;
+        let last = &members[last].id;
         found.push(hazard(
             "VIP-FIRST",
             format!(
@@ -227,7 +229,8 @@ fn check_missing_monitor(service: &Service, primitive: &Primitive, found: &mut V
 fn check_ignored_delays(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
     let is_ignored = |it: &&Operation| it.interval.is_zero() && it.start_delay().is_some_and(|delay| !delay.is_zero());
     for operation in primitive.operations.iter().filter(is_ignored) {
-        let (id, name) = (&service.id, &operation.name);
+        let id = &service.id;
+        let name = &operation.name;
         let mut without_delay = operation.clone();
         without_delay.attributes.remove(START_DELAY);
         found.push(hazard(
@@ -255,7 +258,8 @@ fn check_replica_address(
     let has_it = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESS_AGENTS.contains(&kind(it)) && holds(it));
     let Some(holder) = all(&configuration.services).into_iter().find(has_it) else { return };
     let top_level = |id: &str| root(&configuration.services, id).map(|root| root.id.clone());
-    let (own, other) = (top_level(&service.id), top_level(&holder.id));
+    let own = top_level(&service.id);
+    let other = top_level(&holder.id);
     let is_later = |order: &&crate::configuration::OrderConstraint| {
         order.first_action == OrderedAction::Promote
             && order.is_symmetric
@@ -294,7 +298,8 @@ fn check_promotion_colocation(configuration: &Configuration, found: &mut Vec<Haz
                 && outermost(dependent).is_some_and(|it| together.contains(it))
         });
         if !is_colocated {
-            let (first, then) = (&order.first, &order.then);
+            let first = &order.first;
+            let then = &order.then;
             found.push(hazard(
                 "NOT-TOGETHER",
                 format!("{then} starts after {first} is promoted, but may start on another node"),
@@ -327,7 +332,8 @@ fn check_kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
 fn check_leftover_constraints(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for location in configuration.locations.iter().filter(|it| !it.is_temporary) {
         if location.id.starts_with("cli-ban-") || location.id.starts_with("cli-prefer-") {
-            let (service, node) = (&location.service, &location.node);
+            let service = &location.service;
+            let node = &location.node;
             found.push(hazard(
                 "PINNED",
                 format!("{service} was moved manually and still has a location score of {} on {node}", location.score),

@@ -14,8 +14,10 @@ pub(super) fn lines(configuration: &Configuration, only: Option<&str>, kind: Opt
     let all = volume_users::implied(&domain::compile(configuration));
     let selected = all.into_iter().filter(|it| only.is_none_or(|id| it.concerns(id)));
     for ImpliedConstraints { cause, provider, colocation, order, is_contradicted } in selected {
-        let (user, resource) = (&cause.user, &cause.resource);
-        let (colocations, orders) = (colocation.into_iter().collect(), order.into_iter().collect());
+        let user = &cause.user;
+        let resource = &cause.resource;
+        let colocations = colocation.into_iter().collect();
+        let orders = order.into_iter().collect();
         let constraints = Configuration { colocations, orders, ..Configuration::default() };
         for command in render::constraints(&ConstraintKind::select(kind, constraints), None) {
             lines.push(format!("# implied by volume={resource} of {user}: {command}"));

@@ -161,7 +161,8 @@ pub fn maintenance_warnings(before: &Configuration, after: &Configuration) -> Ve
     }
     for old in &before.nodes {
         let Some(new) = after.nodes.iter().find(|it| it.name == old.name) else { continue };
-        let (node, ends) = (&old.name, |flag: &str| has_flag(old, flag) && !has_flag(new, flag));
+        let node = &old.name;
+        let ends = |flag: &str| has_flag(old, flag) && !has_flag(new, flag);
         if ends("maintenance") {
             warnings.push(warning!(
                 Requested,

@@ -139,7 +139,9 @@ pub fn surplus_revisions(state: &ClusterState, sizes: &mut BTreeMap<u64, usize>)
     let histories = state.status.nodes.values().flat_map(|node| &node.history);
     let mut undefined: BTreeSet<&str> =
         histories.filter(|(_, records)| status::is_active(records)).map(|(service, _)| service.as_str()).collect();
-    let (mut surplus, mut bytes, mut is_full) = (BTreeSet::new(), 0, false);
+    let mut surplus = BTreeSet::new();
+    let mut bytes = 0;
+    let mut is_full = false;
     for (age, revision) in state.revisions.iter().rev().enumerate() {
         let before = undefined.len();
         if before > 0 {

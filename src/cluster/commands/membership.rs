@@ -109,7 +109,8 @@ pub(super) fn token(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<Ha
 }
 
 pub(super) fn join(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let (is_arbiter, addresses) = (cursor.flag("--arbiter"), addresses(cursor)?);
+    let is_arbiter = cursor.flag("--arbiter");
+    let addresses = addresses(cursor)?;
     admin_outcome(MembershipCommand::Join { token: optional_argument(cursor, "a token")?, is_arbiter, addresses })
 }
 
@@ -158,7 +159,8 @@ pub(super) fn explain_votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result
 }
 
 pub(super) fn set_votes(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let (node, argument) = (cursor.next("a member")?.text.to_owned(), cursor.next("a number of votes")?);
+    let node = cursor.next("a member")?.text.to_owned();
+    let argument = cursor.next("a number of votes")?;
     let votes = match argument.text {
         "auto" => Some(None),
         text => text.parse::<usize>().ok().filter(|votes| *votes <= VOTES_MAX).map(Some),

@@ -234,7 +234,8 @@ impl SizeLimit {
         }
         let constraints = constraint_count(configuration);
         if constraints > self.constraints_max {
-            let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
+            let name = "the number of constraints".into();
+            let allowed = format!("0 to {CONSTRAINTS_MAX}");
             return Err(CommandError::Value { at: 0, name, value: constraints.to_string(), allowed });
         }
         Ok(())

@@ -107,7 +107,8 @@ pub(super) fn evacuate(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
 
 /// Like [`evacuate`], for `node state NODE STATE`.
 pub(super) fn state(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let (node, state) = (draft.node(cursor.next("a node")?)?, cursor.next("a state")?.text);
+    let node = draft.node(cursor.next("a node")?)?;
+    let state = cursor.next("a state")?.text;
     Ok(HandlerOutcome::Text(format!("nothing was changed; run `shimai node state {node} {state}` on a member")))
 }
 

@@ -134,7 +134,8 @@ impl Preferences {
                 return Err(PolicyError::Service(service.clone()));
             }
             for (index, node) in nodes.iter().enumerate() {
-                let (service, name) = (service.clone(), node.clone());
+                let service = service.clone();
+                let name = node.clone();
                 if !is_node(written, node) {
                     return Err(PolicyError::Node { service, node: name });
                 }
@@ -243,7 +244,8 @@ mod tests {
     /// Applies the outputs in order, and checks the planned starts, or the error for a rejected output.
     fn check(more: &str, outputs: &[&str], expected: &str) {
         let state = state(&format!("{SHOP}{more}"));
-        let (mut written, status) = (effective::written(&state), effective::status(&state, true));
+        let mut written = effective::written(&state);
+        let status = effective::status(&state, true);
         for output in outputs {
             let preferences = match Preferences::read(&written, output.as_bytes()) {
                 Ok(preferences) => preferences,
@@ -294,7 +296,8 @@ mod tests {
     #[test]
     fn policy_locations_for_a_removed_node_are_dropped() {
         let state = state("resource create db Dummy");
-        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let written = effective::written(&state);
+        let status = effective::status(&state, true);
         let preferences = Preferences::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
         let mut written = preferences.follow(&written, &status).unwrap().configuration;
         assert!(prune(&written).is_none());
@@ -307,7 +310,8 @@ mod tests {
     #[test]
     fn policy_input_has_a_stable_json_format() {
         let state = state(SHOP);
-        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let written = effective::written(&state);
+        let status = effective::status(&state, true);
         let plan = service_control::plan(&written, &status, Timestamp(0));
         let idle = serde_json::json!({"running_on": [], "promoted_on": [], "failed_on": []});
         let expected = serde_json::json!({

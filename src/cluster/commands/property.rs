@@ -77,7 +77,8 @@ pub(super) fn configuration(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
 ) -> Result<HandlerOutcome, CommandError> {
-    let (is_xml, has_secrets) = (cursor.flag("--xml"), cursor.flag("--secrets"));
+    let is_xml = cursor.flag("--xml");
+    let has_secrets = cursor.flag("--secrets");
     let shown = if has_secrets { draft.configuration.clone() } else { super::without_secrets(&draft.configuration) };
     Ok(HandlerOutcome::Text(if is_xml { cib::write(&shown) } else { render::render(&shown).join("\n") }))
 }

@@ -58,7 +58,8 @@ pub(super) fn change(
             return Err(cursor.missing("NAME=VALUE before `when`"));
         }
         let parameters = pairs.iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
-        let (service, rule) = (id.text.to_owned(), rule::condition(cursor)?);
+        let service = id.text.to_owned();
+        let rule = rule::condition(cursor)?;
         draft.configuration.parameter_rules.push(ParameterRule { service, rule, parameters });
         return Ok(HandlerOutcome::Changed(format!(
             "the parameters of {} were updated for when the condition holds",
@@ -66,7 +67,8 @@ pub(super) fn change(
         )));
     }
     let agent = primitive(draft, id)?.1.agent.clone();
-    let (body, before) = (ResourceBody::new(draft, &agent), effective_parameters(&draft.configuration, id.text));
+    let body = ResourceBody::new(draft, &agent);
+    let before = effective_parameters(&draft.configuration, id.text);
     let (meta, primitive) = primitive(draft, id)?;
     let parameters = primitive.parameters.clone();
     let mut body = ResourceBody { parameters, meta: meta.clone(), is_update: true, ..body };

@@ -61,7 +61,8 @@ fn id_of(draft: &Draft, pair: Pair<'_>) -> Result<String, CommandError> {
 /// Handles the command `constraint colocation set ...`.
 pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let (parsed, options) = sets(draft, cursor)?;
-    let (mut id, mut score) = (None, Score::ALWAYS);
+    let mut id = None;
+    let mut score = Score::ALWAYS;
     for pair in options {
         match pair.name {
             "id" => id = Some(id_of(draft, pair)?),
@@ -87,7 +88,9 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
 /// Handles the command `constraint order set ...`.
 pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let (parsed, options) = sets(draft, cursor)?;
-    let (mut id, mut kind, mut is_symmetric) = (None, OrderKind::Mandatory, true);
+    let mut id = None;
+    let mut kind = OrderKind::Mandatory;
+    let mut is_symmetric = true;
     for pair in options {
         match pair.name {
             "id" => id = Some(id_of(draft, pair)?),

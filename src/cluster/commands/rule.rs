@@ -35,8 +35,10 @@ pub(super) fn location_rule(
     let is_literal = cursor.flag("--force");
     let service = constrained_service(draft, cursor.next("a resource")?, is_literal)?;
     cursor.take_if("rule");
-    let (mut id, mut rule_score) = (None, ScoreSource::Score(Score::ALWAYS));
-    let (mut is_for_promoted, mut discovery) = (false, Discovery::Always);
+    let mut id = None;
+    let mut rule_score = ScoreSource::Score(Score::ALWAYS);
+    let mut is_for_promoted = false;
+    let mut discovery = Discovery::Always;
     for pair in cursor.pairs() {
         match pair.name {
             "id" => id = Some(draft.new_name(Argument { index: pair.index, text: pair.value })?),
@@ -51,7 +53,8 @@ pub(super) fn location_rule(
         }
     }
     let rule = condition(cursor)?;
-    let (id, prefix) = (id.unwrap_or_default(), format!("location-{service}-rule"));
+    let id = id.unwrap_or_default();
+    let prefix = format!("location-{service}-rule");
     let constraint = LocationRule { id, service: service.clone(), rule, worth: rule_score, is_for_promoted, discovery };
     Ok(add_once(draft, constraint, &prefix, |id| format!("the location rule {id} was added for {service}")))
 }

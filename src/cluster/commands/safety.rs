@@ -106,15 +106,18 @@ pub(crate) fn judge(before: &Configuration, after: &Configuration) -> Result<Not
     refuse_terminate(before, after)?;
     refuse_second_provider(before, after)?;
     group_orders::refuse_contradiction(before, after)?;
-    let (uses, known_uses) = (volume_users::uses(after), volume_users::uses(before));
+    let uses = volume_users::uses(after);
+    let known_uses = volume_users::uses(before);
     storage_users::refuse_removed_storage((before, &known_uses), (after, &uses))?;
     if uses.is_empty() {
         return Ok(Notes::default());
     }
-    let (providers, known_providers) = (volume_users::providers(after), volume_users::providers(before));
+    let providers = volume_users::providers(after);
+    let known_providers = volume_users::providers(before);
     let mut hints = Vec::new();
     for it in uses.iter().filter(|it| !providers.contains_key(&it.resource)) {
-        let (user, resource) = (&it.user, &it.resource);
+        let user = &it.user;
+        let resource = &it.resource;
         if !known_uses.contains(it) {
             hints.push(format!(
                 "{user} needs the volume {resource}, which the cluster does not run: `shimai resource create {resource} volume promotable`"
@@ -129,7 +132,8 @@ pub(crate) fn judge(before: &Configuration, after: &Configuration) -> Result<Not
     for ImpliedConstraints { cause, provider, is_contradicted, colocation, .. } in
         volume_users::implied(&domain::compile(after))
     {
-        let (user, resource) = (&cause.user, &cause.resource);
+        let user = &cause.user;
+        let resource = &cause.resource;
         let earlier = known.iter().find(|it| it.cause == cause);
         if is_contradicted && !earlier.is_some_and(|it| it.is_contradicted) {
             return Err(UnsafeChange::UserStartsFirst { user: user.clone(), resource: resource.clone(), provider });
@@ -153,7 +157,8 @@ fn refuse_terminate(before: &Configuration, after: &Configuration) -> Result<(),
 
 /// The stop of either cluster resource would take the volume from the other.
 fn refuse_second_provider(before: &Configuration, after: &Configuration) -> Result<(), UnsafeChange> {
-    let (known, volumes) = (effective::volumes(before), effective::volumes(after));
+    let known = effective::volumes(before);
+    let volumes = effective::volumes(after);
     for (service, resource) in volumes.iter().filter(|(service, resource)| known.get(*service) != Some(resource)) {
         if let Some((other, _)) = volumes.iter().find(|(other, same)| *other != service && *same == resource) {
             return Err(UnsafeChange::SecondProvider {

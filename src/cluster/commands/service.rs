@@ -64,7 +64,9 @@ fn domain_index(draft: &Draft, argument: Argument<'_>) -> Result<usize, CommandE
 }
 
 fn domain(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>, id: String) -> Result<Domain, CommandError> {
-    let (mut is_ordered, mut is_restricted, mut fails_back) = (false, false, None);
+    let mut is_ordered = false;
+    let mut is_restricted = false;
+    let mut fails_back = None;
     while let Some(flag) = cursor.peek() {
         match flag.text {
             "ordered" => is_ordered = true,
@@ -154,7 +156,8 @@ fn read_recovery(argument: Argument<'_>) -> Result<RecoveryPolicy, CommandError>
 
 /// Adds a restart limit to `recovery`. `max-restarts` and `per` must be given together.
 fn with_restart_limit(recovery: RecoveryPolicy, pairs: &[Pair<'_>]) -> Result<RecoveryPolicy, CommandError> {
-    let (mut count, mut time) = (None, None);
+    let mut count = None;
+    let mut time = None;
     for pair in pairs {
         match pair.name {
             "max-restarts" | "max_restarts" => {

@@ -530,7 +530,9 @@ pub fn help(arguments: &[String]) -> String {
 pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
     let specs = matching_commands(arguments)?;
     let [spec] = specs[..] else { return Ok(overview(specs)) };
-    let (usage, description, CommandSpec { path, example, .. }) = (spec.usage(), spec.description(), spec);
+    let usage = spec.usage();
+    let description = spec.description();
+    let CommandSpec { path, example, .. } = spec;
     Ok(format!("shimai {usage}\n\n{description}\n\nFor example: shimai {path} {example}\n").replace(" \n", "\n"))
 }
 

@@ -71,7 +71,8 @@ pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineErro
 
 /// Splits a line into arguments as a shell would, without expanding variables.
 fn split_arguments(line: &str) -> Result<Vec<String>, LineErrorKind> {
-    let (mut arguments, mut argument): (Vec<String>, Option<String>) = (Vec::new(), None);
+    let mut arguments: Vec<String> = Vec::new();
+    let mut argument: Option<String> = None;
     let mut characters = line.chars().peekable();
     while let Some(character) = characters.next() {
         match character {

@@ -124,7 +124,8 @@ impl WaitCondition {
         let mut cursor = ArgumentCursor::new(command.arguments(), 0, String::new());
         take_timeout(&mut cursor).ok()?;
         let (configuration, plan) = before();
-        let (is_for_all, is_for_promoted) = (cursor.flag("--all"), cursor.flag("--promoted") | cursor.flag("--master"));
+        let is_for_all = cursor.flag("--all");
+        let is_for_promoted = cursor.flag("--promoted") | cursor.flag("--master");
         for option in ["--group", "--with", "--before", "--after"] {
             cursor.option(option, "a resource").ok()?;
         }

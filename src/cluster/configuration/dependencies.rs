@@ -66,7 +66,8 @@ impl<'a> Dependencies<'a> {
         let mut graph = Self::default();
         let is_activating = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
         let mut order = |first: (&str, OrderedAction), then: (&str, OrderedAction)| {
-            let (firsts, thens) = (resources.primitives(first.0), resources.primitives(then.0));
+            let firsts = resources.primitives(first.0);
+            let thens = resources.primitives(then.0);
             match (is_activating(first.1), is_activating(then.1)) {
                 (true, true) => graph.add(&thens, &firsts),
                 (false, false) => graph.add(&firsts, &thens),
@@ -116,7 +117,8 @@ impl<'a> Dependencies<'a> {
 
     /// Everything that one of these resources depends on, directly or not.
     pub(crate) fn needed_by(&self, dependents: &[&str]) -> BTreeSet<&'a str> {
-        let (mut found, mut left) = (BTreeSet::new(), dependents.to_vec());
+        let mut found = BTreeSet::new();
+        let mut left = dependents.to_vec();
         while let Some(next) = left.pop() {
             for needed in self.0.get(next).into_iter().flatten() {
                 if found.insert(*needed) {

@@ -769,7 +769,9 @@ impl Location {
     /// Creates a permanent location constraint for running `service` on `node`.
     #[must_use]
     pub fn new(id: impl Into<String>, service: impl Into<String>, node: impl Into<String>, score: Score) -> Self {
-        let (id, service, node) = (id.into(), service.into(), node.into());
+        let id = id.into();
+        let service = service.into();
+        let node = node.into();
         Self { id, service, node, score, is_for_promoted: false, is_temporary: false }
     }
 }
@@ -778,7 +780,9 @@ impl Colocation {
     /// Creates a colocation constraint that applies to all roles.
     #[must_use]
     pub fn new(id: impl Into<String>, dependent: impl Into<String>, primary: impl Into<String>, score: Score) -> Self {
-        let (id, dependent, primary) = (id.into(), dependent.into(), primary.into());
+        let id = id.into();
+        let dependent = dependent.into();
+        let primary = primary.into();
         Self { id, dependent, dependent_role: None, primary, primary_role: None, score, attribute: None, has_say: None }
     }
 }

@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn matching_does_not_overflow_the_stack() {
-        let (empty, name) = ("()".repeat(120), "a".repeat(LENGTH_MAX));
+        let empty = "()".repeat(120);
+        let name = "a".repeat(LENGTH_MAX);
         assert!(!Pattern::parse(&format!("^({empty}a)*b")).unwrap().matches(&name));
         assert!(Pattern::parse("^(a|b)*$").unwrap().matches(&name));
     }

@@ -45,7 +45,8 @@ impl Relations {
 
     /// The resource `id`, and all that are connected to it, directly or not.
     pub(crate) fn related_to(&self, id: &str) -> BTreeSet<String> {
-        let (mut found, mut left) = (BTreeSet::new(), vec![id]);
+        let mut found = BTreeSet::new();
+        let mut left = vec![id];
         while let Some(next) = left.pop() {
             if found.insert(next.to_owned()) {
                 left.extend(self.0.get(next).into_iter().flatten().map(String::as_str));

@@ -17,7 +17,8 @@ impl ReplicationNetwork {
     pub fn parse(text: &str) -> Option<Self> {
         let network = |text: &str| {
             let (address, length) = text.trim().split_once('/')?;
-            let (address, length): (IpAddr, u32) = (address.parse().ok()?, length.parse().ok()?);
+            let address: IpAddr = address.parse().ok()?;
+            let length: u32 = length.parse().ok()?;
             (length <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, length))
         };
         text.split(',').map(network).collect::<Option<_>>().map(Self)

@@ -86,7 +86,8 @@ fn part(rule: &Rule) -> Vec<String> {
         }
         Rule::Between(start, end) => {
             let shown = |moment: &Option<Timestamp>| moment.map(format_moment);
-            let (start, end) = (shown(start), shown(end));
+            let start = shown(start);
+            let end = shown(end);
             let mut arguments = vec!["date".to_owned(), "in_range".to_owned()];
             arguments.extend(start);
             arguments.push("to".into());

@@ -121,9 +121,10 @@ mod tests {
 
     #[test]
     fn primitive_inherits_unset_values_from_its_template() {
-        let (monitors, promoted) =
-            ("op monitor interval=10s op monitor interval=1min", "op monitor interval=9s role=Promoted");
-        let (stop, meta) = ("op stop timeout=90s", "meta priority=5 critical=false");
+        let monitors = "op monitor interval=10s op monitor interval=1min";
+        let promoted = "op monitor interval=9s role=Promoted";
+        let stop = "op stop timeout=90s";
+        let meta = "meta priority=5 critical=false";
         for (own, expected) in [
             ("", format!("a=1 b=2 {monitors} {promoted} {stop} {meta}")),
             ("b=3 c=4", format!("a=1 b=3 c=4 {monitors} {promoted} {stop} {meta}")),

@@ -34,7 +34,8 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 /// An ISO 8601 duration without its `P`. As in Pacemaker, a month has 30 days, and `T` is needed only before minutes.
 fn iso_duration(text: &str) -> Option<Duration> {
     const DAY: u64 = 86_400;
-    let (mut seconds, mut is_time) = (None, false);
+    let mut seconds = None;
+    let mut is_time = false;
     for part in text.split_inclusive(|c: char| !c.is_ascii_digit()) {
         if part == "T" {
             is_time = true;

@@ -58,7 +58,8 @@ impl OutagePolicy {
                 urgent.insert(service.id.clone());
             }
         }
-        let (relations, mut left) = (Relations::default().with_orders(configuration), volumes);
+        let relations = Relations::default().with_orders(configuration);
+        let mut left = volumes;
         let mut groups = Vec::new();
         while let Some(services) = left.keys().next().map(|volume| relations.related_to(volume)) {
             let resources = services.iter().filter_map(|service| left.remove(service)).collect();
@@ -161,7 +162,8 @@ impl Controller {
 
     /// Records changes of quorum, and pauses the monitors that the outage would fail.
     pub(super) fn settle_outage(&mut self) {
-        let (now, has_quorum) = (self.now, self.membership.has_quorum);
+        let now = self.now;
+        let has_quorum = self.membership.has_quorum;
         self.outage.quorum.update(now, has_quorum, self.membership.membership_epoch);
         if has_quorum && std::mem::take(&mut self.outage.is_given_up) {
             self.publish_outage_wait();

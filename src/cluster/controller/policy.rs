@@ -61,7 +61,8 @@ impl Controller {
         else {
             return false;
         };
-        let (written, before) = (effective::written(&self.state), std::mem::take(stage));
+        let written = effective::written(&self.state);
+        let before = std::mem::take(stage);
         match written.options.policy.clone() {
             None => (*last_run, *preferences, *failure) = (None, Some(Preferences::default()), None),
             Some(AbsolutePath(program)) if before == PolicyStage::Idle => {

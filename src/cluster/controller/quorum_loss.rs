@@ -221,7 +221,8 @@ impl Controller {
         let volumes = self.state.configuration().map(effective::granted_volumes).unwrap_or_default();
         let is_kept = |(service, resource): (&String, &String)| self.is_up(resource) && !services.contains(service);
         if !interrupts_resume && !volumes.iter().any(is_kept) {
-            let (node, at) = (self.node.clone(), Some(self.date));
+            let node = self.node.clone();
+            let at = Some(self.date);
             return self.report(Report::Left { node, at });
         }
         // Leaving would start a failover of the volumes that this node has kept or is resuming, or disconnect its copies.
@@ -283,7 +284,8 @@ impl Controller {
     /// Passes a finished call or a tick to the self-stop executor and transition, and runs them until both are idle.
     pub(super) fn drive_self_stop(&mut self, event: node::Event<'_>) {
         let Some((mut executor, mut transition)) = self.self_stop_state.work.take() else { return };
-        let (now, date) = (self.now, self.date);
+        let now = self.now;
+        let date = self.date;
         let mut done = Vec::new();
         executor.handle(now, date, event, &mut done);
         let mut wanted = Vec::new();
@@ -352,7 +354,8 @@ mod tests {
             }
             let has_quorum = matches!(at, 5000..5200 | 5500..5700 | 6000..);
             let view = MembershipView { has_quorum, ..MembershipView::default() };
-            let (now, mut actions) = (Instant::default() + Duration::from_millis(at), Vec::new());
+            let now = Instant::default() + Duration::from_millis(at);
+            let mut actions = Vec::new();
             controller.handle((now, Timestamp(0)), &state, Event::Poll(view), &mut actions);
             let leaves = |entry: &Entry| matches!(entry, Entry::Report(Report::Left { .. }));
             if actions.iter().any(|action| matches!(action, Action::ProposeUntilCommitted(entry) if leaves(entry))) {

@@ -90,7 +90,8 @@ mod tests {
 
     /// The starts and role changes that run while the daemon of `a` is replaced.
     fn changes(sample: &Sample) -> String {
-        let (configuration, replaced) = (effective::configuration(&sample.state), ["a".to_owned()]);
+        let configuration = effective::configuration(&sample.state);
+        let replaced = ["a".to_owned()];
         let volumes = IndependentVolumes::find(&sample.state, &configuration, &replaced);
         let mut status = effective::status(&sample.state, true);
         volumes.forbid_promotions(&mut status);

@@ -489,8 +489,8 @@ impl Controller {
             self.drive_holder(HolderEvent::LocalGenerations { resource: resource.to_owned(), generations });
         }
         let Some(status) = self.replicas.get(resource).filter(|status| !status.volumes.is_empty()) else { return };
-        let (is_connected, is_mirrored) =
-            (status.volumes.values().all(|volume| volume.is_connected), status.is_mirrored());
+        let is_connected = status.volumes.values().all(|volume| volume.is_connected);
+        let is_mirrored = status.is_mirrored();
         let replica = self.peer_grantee(status).filter(|_| is_connected);
         let is_current = Some(status.is_serving && status.is_current()).filter(|it| !it || status.is_settled());
         let Some(resource_state) =
@@ -640,8 +640,8 @@ impl Controller {
                 .extend(resource_state.demote_calls.drain(..).map(|number| (number, AgentResult::of(code::OK))));
         }
         if let Some(service) = &resource_state.unprotected_service {
-            let (name, score) =
-                (format!("master-{service}"), resource_state.is_serving.then(|| HOLDER_SCORE.to_owned()));
+            let name = format!("master-{service}");
+            let score = resource_state.is_serving.then(|| HOLDER_SCORE.to_owned());
             self.propose_attribute(&name, score);
         }
     }

@@ -154,7 +154,8 @@ impl Controller {
     /// Unlike `propose_attribute`, this does not wait for the join.
     fn publish(&mut self, notice: &Notice) {
         if !self.is_published(notice) && self.pending_attributes.insert(REPLACEMENT_ATTRIBUTE.to_owned()) {
-            let (node, name) = (self.node.clone(), REPLACEMENT_ATTRIBUTE.to_owned());
+            let node = self.node.clone();
+            let name = REPLACEMENT_ATTRIBUTE.to_owned();
             self.report(Report::Attribute { node, name, value: Some(notice.encode()) });
         }
     }
@@ -201,7 +202,8 @@ impl Controller {
     #[must_use]
     pub fn with_resumption(mut self, resumption: Resumption) -> Self {
         self.holder.inherit(resumption.grants.clone());
-        let (previous, phase) = (Arc::default(), Phase::CatchingUp);
+        let previous = Arc::default();
+        let phase = Phase::CatchingUp;
         let resuming =
             Resuming { resumption, previous, phase, claims: BTreeMap::new(), calls: BTreeMap::new(), last_call: 0 };
         self.succession.stage = Stage::Resuming(Box::new(resuming));
@@ -250,7 +252,8 @@ impl Controller {
             self.start_volumes(resuming);
         }
         let is_promoting = self.update_claims(resuming);
-        let (is_planned, claims) = (resuming.resumption.is_planned, resuming.claims.clone());
+        let is_planned = resuming.resumption.is_planned;
+        let claims = resuming.claims.clone();
         self.publish(&Notice::Resuming { daemon: self.incarnation, is_planned, claims });
         let is_busy = !resuming.calls.is_empty() || !self.pending_attributes.is_empty() || !self.unlogged.is_empty();
         if is_promoting || is_busy || !self.is_active() {

@@ -28,7 +28,8 @@ pub(super) fn exempt(
     let planned: BTreeSet<(&str, &str, Task)> =
         plan.actions.iter().map(|it| (it.service.as_str(), it.node.as_str(), it.task)).collect();
     for (index, action) in plan.actions.iter().enumerate() {
-        let (service, node) = (action.service.as_str(), action.node.as_str());
+        let service = action.service.as_str();
+        let node = action.node.as_str();
         if !volumes.contains(service) || !deferred.contains(action) || waiting.contains(&(service, node)) {
             continue;
         }

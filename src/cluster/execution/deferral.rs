@@ -101,7 +101,8 @@ fn reduce_limits(configuration: &mut Configuration, in_flight: &[(String, Operat
 fn relations_of(mut services: BTreeSet<&String>, configuration: &Configuration, state: &ClusterState) -> Relations {
     let mut relations = Relations::default().with_all_constraints(configuration);
     for (age, revision) in state.revisions.iter().rev().enumerate() {
-        let (known, before) = (ResourceIndex::of(&revision.configuration), services.len());
+        let known = ResourceIndex::of(&revision.configuration);
+        let before = services.len();
         services.retain(|id| known.root(id).is_none());
         if age > 0 && services.len() < before {
             relations = relations.with_all_constraints(&effective::compiled(&revision.configuration));

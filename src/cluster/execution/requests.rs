@@ -103,7 +103,8 @@ impl<'a> RequestBuilder<'a> {
         if self.is_fenced(&action.node) {
             return StepRequest::ByFencing;
         }
-        let (node, service) = (action.node.clone(), action.service.clone());
+        let node = action.node.clone();
+        let service = action.service.clone();
         match action.task {
             // Forgetting failures keeps a probe, whose result may have been due to parameters that have changed since.
             Task::Forgive if self.has_rejected_probe(&node, &service) => {

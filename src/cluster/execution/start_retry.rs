@@ -142,7 +142,8 @@ pub fn retry_after_link_return(
     link_age: Duration,
     date: Timestamp,
 ) -> Option<Report> {
-    let (configuration, status) = (&effective::configuration(state), &effective::status(state, true));
+    let configuration = &effective::configuration(state);
+    let status = &effective::status(state, true);
     let check = RetryCheck { state, configuration, status, plan: &schedule(configuration, status, date), date };
     let failed = FailedService { service: service.into(), node: node.into() };
     let is_due = match check.would_move_role(service, node) {

@@ -80,14 +80,16 @@ impl Simulation {
     fn new(seed: u64) -> Self {
         let leader = LeaderId { term: 1, member: 1 };
         let mut state = ClusterState::default();
-        let (by, description) = (String::new(), String::new());
+        let by = String::new();
+        let description = String::new();
         let revision =
             Revision { number: 0, at: Timestamp(0), by, sentence: description, configuration: configuration() };
         state.apply(leader, &Entry::Configure { from: 0, revision }).unwrap();
         state.status.has_quorum = true;
         for node in NODES {
             state.apply(leader, &Entry::Report(Report::Joined { node: node.into(), daemon: None, at: None })).unwrap();
-            let (name, value) = ("master-db".into(), Some("10".into()));
+            let name = "master-db".into();
+            let value = Some("10".into());
             state.apply(leader, &Entry::Report(Report::Attribute { node: node.into(), name, value })).unwrap();
         }
         let executor = |node: &'static str| (node, Executor::new(node.into(), Incarnation::default()));

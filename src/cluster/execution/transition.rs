@@ -196,7 +196,8 @@ impl Transition {
             prerequisites: draft.prerequisites.into_iter().collect(),
             state: StepState::Waiting,
         });
-        let (steps, revision) = (steps.collect(), state.revision());
+        let steps = steps.collect();
+        let revision = state.revision();
         Self { leader, number, revision, limits, steps, abort: None, has_side_effects: false, held: BTreeSet::new() }
     }
 
@@ -365,7 +366,8 @@ impl Transition {
     /// Starts every step that is ready and within the limits.
     fn begin_ready_steps(&mut self, now: Instant, actions: &mut Vec<Action>) {
         // Steps implied by fencing complete immediately, which may make others ready.
-        let (mut has_changed, mut load) = (self.abort.is_none(), self.load());
+        let mut has_changed = self.abort.is_none();
+        let mut load = self.load();
         while has_changed {
             has_changed = false;
             let mut ready = Vec::new();
@@ -393,7 +395,8 @@ impl Transition {
     fn admit(&self, mut ready: Vec<usize>, load: &mut BTreeMap<String, usize>) -> Vec<usize> {
         ready.sort_by_key(|index| self.steps[*index].priority());
         ready.retain(|index| {
-            let (step, has_room) = (&self.steps[*index], self.has_room_for(*index, load));
+            let step = &self.steps[*index];
+            let has_room = self.has_room_for(*index, load);
             if has_room && step.counts_against_limits() {
                 *load.entry(step.description.action.node.clone()).or_default() += 1;
             }
@@ -413,7 +416,8 @@ impl Transition {
 
     fn has_room_for(&self, index: usize, load: &BTreeMap<String, usize>) -> bool {
         let step = &self.steps[index];
-        let (on_node, total) = (load.get(&step.description.action.node).copied().unwrap_or(0), load.values().sum());
+        let on_node = load.get(&step.description.action.node).copied().unwrap_or(0);
+        let total = load.values().sum();
         let fits = |load: usize, limit: Option<usize>| limit.is_none_or(|limit| load < limit.max(1));
         !step.counts_against_limits() || (fits(total, self.limits.cluster) && fits(on_node, self.limits.node))
     }
@@ -471,7 +475,8 @@ impl Transition {
                 *nodes.entry(&step.description.action.node).or_default() += 1;
             }
         }
-        let (most, all) = (nodes.values().copied().max().unwrap_or_default(), nodes.values().sum::<usize>());
+        let most = nodes.values().copied().max().unwrap_or_default();
+        let all = nodes.values().sum::<usize>();
         assert!(
             self.limits.node.is_none_or(|limit| most <= limit.max(1)),
             "{most} actions on one node exceed the limit"

@@ -194,7 +194,8 @@ impl FenceDevice {
         configuration: &Configuration,
         is_banned: impl Fn(&Service) -> bool,
     ) -> (Vec<Self>, Vec<DeviceError>) {
-        let (mut devices, mut errors) = (Vec::new(), Vec::new());
+        let mut devices = Vec::new();
+        let mut errors = Vec::new();
         let mut open: Vec<&Service> = configuration.services.iter().rev().collect();
         while let Some(service) = open.pop() {
             match &service.kind {
@@ -217,8 +218,9 @@ impl FenceDevice {
 
     fn set_option(&mut self, name: &str, given_name: &str, value: &str) -> Result<(), DeviceError> {
         let invalid = |allowed| {
-            let (device, name, value) =
-                (self.name.clone(), given_name.to_owned(), mask_secret(given_name, value).to_owned());
+            let device = self.name.clone();
+            let name = given_name.to_owned();
+            let value = mask_secret(given_name, value).to_owned();
             DeviceError::Value { device, name, value, allowed }
         };
         let time = || duration(value).ok_or_else(|| invalid("a duration such as 5, 5s or 2min"));

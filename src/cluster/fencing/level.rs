@@ -120,7 +120,8 @@ impl Fencer {
                     continue;
                 }
             };
-            let (device, outcome) = (name.clone(), AttemptOutcome::Unusable(why));
+            let device = name.clone();
+            let outcome = AttemptOutcome::Unusable(why);
             self.record_attempt(
                 node,
                 Attempt { level: index + 1, device, verb: action.verb(), outcome, took: Duration::ZERO },
@@ -179,7 +180,8 @@ impl Fencer {
             let outcome = AttemptOutcome::Unusable("the device was deleted");
             return self.fail_level(now, node, outcome, Duration::ZERO, actions);
         };
-        let (verb, purpose) = (step.task.verb(), CallPurpose::Step(node.to_owned()));
+        let verb = step.task.verb();
+        let purpose = CallPurpose::Step(node.to_owned());
         let listing = self.listings.get(&device.name);
         progress.attempts_left = progress.attempts_left.saturating_sub(1);
         let ticket = self.calls.add(device, verb, Some(node), listing, progress.time_left, purpose);
@@ -247,10 +249,12 @@ impl Fencer {
     ) {
         let Some(operation) = self.operations.get_mut(node) else { return };
         let OperationStage::Level(progress) = &mut operation.stage else { return };
-        let (levels, index) = (std::mem::take(&mut progress.levels), progress.index);
+        let levels = std::mem::take(&mut progress.levels);
+        let index = progress.index;
         let Some(step) = progress.steps.pop_front() else { return };
         if outcome == AttemptOutcome::Lied {
-            let (device, node) = (step.device.clone(), node.to_owned());
+            let device = step.device.clone();
+            let node = node.to_owned();
             actions.push(Action::Report(FenceReport::Lied { device, node }));
         }
         operation.record_attempt(Attempt {
@@ -268,8 +272,9 @@ impl Fencer {
         let Some(operation) = self.operations.get_mut(node) else { return };
         let OperationStage::Level(progress) = &mut operation.stage else { return };
         let proof = ConfirmationSource::Devices(progress.levels.swap_remove(progress.index));
-        let (incarnation, requested_at, is_powered_off) =
-            (operation.request.incarnation, operation.started_at, progress.is_powered_off);
+        let incarnation = operation.request.incarnation;
+        let requested_at = operation.started_at;
+        let is_powered_off = progress.is_powered_off;
         operation.end = Some(FenceOutcome::Confirmed(proof.clone()));
         self.confirm(
             Confirmation {
@@ -288,7 +293,8 @@ impl Fencer {
     fn end_pass(&mut self, now: Instant, node: &str, has_no_device: bool, actions: &mut Vec<Action>) {
         let Some(operation) = self.operations.get_mut(node) else { return };
         if has_no_device {
-            let (device, outcome) = (String::new(), AttemptOutcome::Unusable("no device can fence it"));
+            let device = String::new();
+            let outcome = AttemptOutcome::Unusable("no device can fence it");
             operation.record_attempt(Attempt {
                 level: 0,
                 device,
@@ -299,8 +305,9 @@ impl Fencer {
         }
         let is_final =
             operation.is_withdrawn || !operation.request.is_persistent && operation.pass >= self.settings.rounds_max;
-        let (incarnation, passes, attempts) =
-            (operation.request.incarnation, operation.pass, operation.attempts_of_pass());
+        let incarnation = operation.request.incarnation;
+        let passes = operation.pass;
+        let attempts = operation.attempts_of_pass();
         let failure = FenceFailure { node: node.to_owned(), incarnation, rounds: passes, is_final, tries: attempts };
         actions.push(Action::Report(FenceReport::Failed(failure)));
         if is_final {
@@ -349,7 +356,8 @@ impl Fencer {
         while let Some(name) = rest.pop_front() {
             if let Some(device) = self.settings.devices.iter().find(|device| device.name == name) {
                 let timeout = device.timeout(FenceVerb::On, self.settings.timeout);
-                let (listing, purpose) = (self.listings.get(&name), CallPurpose::Step(node.to_owned()));
+                let listing = self.listings.get(&name);
+                let purpose = CallPurpose::Step(node.to_owned());
                 *ticket = Some(self.calls.add(device, FenceVerb::On, Some(node), listing, timeout, purpose));
                 return;
             }

@@ -294,8 +294,12 @@ impl Fencer {
             operation.map_or((incarnation, now), |operation| (operation.request.incarnation, operation.started_at));
         let proof = ConfirmationSource::Operator(by.clone());
         if operation.is_none() {
-            let (verb, started_at, took, attempts) = (FenceVerb::Off, now, Duration::ZERO, Vec::new());
-            let (by, end) = (vec![by], FenceOutcome::Confirmed(proof.clone()));
+            let verb = FenceVerb::Off;
+            let started_at = now;
+            let took = Duration::ZERO;
+            let attempts = Vec::new();
+            let by = vec![by];
+            let end = FenceOutcome::Confirmed(proof.clone());
             self.add_to_history(FenceRecord {
                 node: node.clone(),
                 incarnation,
@@ -394,8 +398,8 @@ impl Fencer {
                 HostCheck::Status => FenceVerb::Status,
                 _ => continue,
             };
-            let (timeout, target) =
-                (device.timeout(verb, QUERY_TIMEOUT_DEFAULT), (verb == FenceVerb::Status).then_some(node));
+            let timeout = device.timeout(verb, QUERY_TIMEOUT_DEFAULT);
+            let target = (verb == FenceVerb::Status).then_some(node);
             let purpose = CallPurpose::CheckTarget(node.to_owned());
             tickets.insert(self.calls.add(device, verb, target, listing, timeout, purpose));
         }

@@ -164,7 +164,8 @@ impl FenceOperation {
                 format!("level {}: {}{wait}", progress.index + 1, step.unwrap_or_default())
             }
         };
-        let (verb, requesters) = (self.request.action.verb(), self.requesters.join(", "));
+        let verb = self.request.action.verb();
+        let requesters = self.requesters.join(", ");
         format!(
             "{verb} for {} s, requested by {requesters}; attempt {}, {place}",
             now.since(self.started_at).as_secs(),

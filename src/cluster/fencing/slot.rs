@@ -130,7 +130,8 @@ impl SlotDirectory {
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Self, SlotError> {
         let mut body = decode_block(1, block)?.ok_or(SlotError::Foreign)?;
-        let (disk, count) = (body.get_u64_le(), body.get_u16_le());
+        let disk = body.get_u64_le();
+        let count = body.get_u16_le();
         let names = (0..count).map(|_| text(&mut body)).collect::<Result<_, _>>()?;
         Ok(Self { disk, names })
     }
@@ -157,7 +158,8 @@ impl PoisonPill {
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = decode_block(2, block)? else { return Ok(None) };
-        let (number, incarnation) = (body.get_u64_le(), incarnation(&mut body));
+        let number = body.get_u64_le();
+        let incarnation = incarnation(&mut body);
         let action = match body.get_u8() {
             1 => SelfFenceAction::Reboot,
             2 => SelfFenceAction::Off,
@@ -245,7 +247,8 @@ fn decode_block(kind: u32, block: &[u8]) -> Result<Option<&[u8]>, SlotError> {
         return Ok(None);
     }
     let Some(mut head) = block.strip_prefix(MAGIC) else { return Err(SlotError::Foreign) };
-    let (found, version) = (head.get_u32_le(), head.get_u32_le());
+    let found = head.get_u32_le();
+    let version = head.get_u32_le();
     if crc32c::crc32c(&block[..CHECKSUM_OFFSET]) != (&block[CHECKSUM_OFFSET..]).get_u32_le() {
         return Err(SlotError::Checksum);
     }

@@ -46,7 +46,8 @@ impl Fencer {
         for FenceRecord { node, verb, by, begun: started_at, took, end, tries: attempts, .. } in
             self.history.iter().rev()
         {
-            let (ago, by) = (age(now.since(*started_at)), by.join(", "));
+            let ago = age(now.since(*started_at));
+            let by = by.join(", ");
             lines.push(format!("{node}: {verb} {ago} ago, requested by {by}: {end} ({:.1} s)", took.as_secs_f64()));
             lines.extend(attempts.iter().map(|attempt| format!("  {attempt}")));
         }

@@ -119,7 +119,8 @@ mod tests {
     #[test]
     fn reboot_is_split_into_off_and_status_where_possible() {
         let all = ["on", "off", "reboot", "status"];
-        let (a, b) = (device("a", &all, None), device("b", &all, None));
+        let a = device("a", &all, None);
+        let b = device("b", &all, None);
         check(&[&a], FenceAction::Reboot, "a off, a status");
         check(&[&a, &b], FenceAction::Reboot, "a off, a status, b off, b status");
         let cycle = device("c", &all, Some("cycle"));

@@ -214,7 +214,8 @@ fn reboot_is_confirmed_while_the_node_is_off_and_then_powers_it_on() {
 
 #[test]
 fn two_power_supplies_are_off_together() {
-    let (a, b) = (("a", Behaviour::Works), ("b", Behaviour::Works));
+    let a = ("a", Behaviour::Works);
+    let b = ("b", Behaviour::Works);
     check(&[a, b], "a+b", "a off, a status, b off, b status, a on, b on", "confirmed by a and b");
 }
 

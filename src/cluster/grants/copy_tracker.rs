@@ -264,7 +264,8 @@ impl CopyTracker {
 impl<'a> Primary<'a> {
     /// `None` unless the replica is Primary under this node's grant.
     fn new(input: &'a TrackerInput<'a>) -> Option<Self> {
-        let (record, copies) = (input.state.grants.record(input.resource)?, input.state.grants.copies(input.resource)?);
+        let record = input.state.grants.record(input.resource)?;
+        let copies = input.state.grants.copies(input.resource)?;
         let epoch = input.epoch.filter(|epoch| *epoch == record.epoch)?;
         let report = input.report.filter(|report| report.primary_epoch == Some(epoch))?;
         let claim = HolderClaim { epoch, incarnation: input.incarnation, version: record.version };
@@ -281,7 +282,8 @@ impl<'a> Primary<'a> {
 
     /// The members of the in-sync set other than the holder.
     fn other_members(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let (record, own) = (self.record, self.input.node);
+        let record = self.record;
+        let own = self.input.node;
         record.counted.keys().map(String::as_str).filter(move |node| *node != own)
     }
 
@@ -375,7 +377,8 @@ impl<'a> Primary<'a> {
 
     /// Proposes `GenerationStored` once the holder's copy and all synchronized ones have the current generation.
     fn stored_generation(&self) -> Option<TrackerAction> {
-        let (own, number) = (self.input.node, self.copies.number);
+        let own = self.input.node;
+        let number = self.copies.number;
         let nodes = || self.copies.set.copies().map(|(node, _)| node).filter(|node| self.is_synchronized(node));
         let stored_on = |node: &str| match node == own {
             true => self.report.stored_number,

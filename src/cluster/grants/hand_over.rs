@@ -57,7 +57,8 @@ impl HandOver {
         is_outage: bool,
         has_successor: impl FnOnce() -> bool,
     ) -> bool {
-        let (grants, now) = (&input.state.grants, input.now);
+        let grants = &input.state.grants;
+        let now = input.now;
         let (Some(report), Some(record), Some(copies)) =
             (input.report, grants.record(input.resource), grants.copies(input.resource))
         else {
@@ -153,12 +154,15 @@ mod tests {
 
     /// As [`cut_off`], with one check per lease. The second check is the first without links.
     fn cut_off_for(checks: u32, networks: u8, lost: &[&str], is_outage: bool, has_successor: bool) -> (bool, usize) {
-        let (mut sample, mut report) = (Sample::with_copies("a b c", 2, "a b c"), CopyReport::default());
+        let mut sample = Sample::with_copies("a b c", 2, "a b c");
+        let mut report = CopyReport::default();
         let addresses = (0..networks).map(|network| ([10, network, 0, 1], 7780).into());
         sample.state.members.get_mut("a").unwrap().addresses = addresses.collect();
         sample.grant_to("a").unwrap();
         lost.iter().for_each(|node| sample.lose(node));
-        let (mut hand_over, timing, epoch) = (HandOver::default(), LeaseTiming::ORDINARY, sample.record().epoch);
+        let mut hand_over = HandOver::default();
+        let timing = LeaseTiming::ORDINARY;
+        let epoch = sample.record().epoch;
         let releases = (0..checks).filter(|step| {
             (report.primary_epoch, report.is_gate_open) = (Some(epoch), *step == 0);
             let input = TrackerInput {

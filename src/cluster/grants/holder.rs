@@ -506,7 +506,9 @@ impl Holder {
         self.sent.retain(|_, (at, timing)| now.since(*at) < timing.lease());
         self.sent.insert(self.nonce, (now, timing));
         self.last_renewal = Some((grants.clone(), now));
-        let (node, incarnation, nonce) = (self.node.clone(), self.incarnation, self.nonce);
+        let node = self.node.clone();
+        let incarnation = self.incarnation;
+        let nonce = self.nonce;
         actions.push(Action::Renew(Renewal { node, incarnation, nonce, last_reply: self.last_reply, grants }));
     }
 }

@@ -261,7 +261,8 @@ mod tests {
 
     #[test]
     fn member_with_an_unapplied_change_assumes_the_longest_lease() {
-        let (state, bounds) = (ClusterState::default(), LeaseBounds::new(LeaseTiming::TIGHT));
+        let state = ClusterState::default();
+        let bounds = LeaseBounds::new(LeaseTiming::TIGHT);
         assert_eq!(bounds.of(&state, "a"), LeaseTiming::TIGHT);
         assert_eq!(LeaseBounds { has_unapplied_change: true, ..bounds }.of(&state, "a"), LeaseTiming::LONG);
     }

@@ -243,7 +243,8 @@ impl LeaseState {
         let Some(held) = self.held.as_mut().filter(|held| held.admits_clients) else { return };
         held.admits_clients = false;
         self.stopping.get_or_insert((held.expires_at.unwrap_or(context.now).min(context.now), false));
-        let (resource, tenure) = (context.resource.to_owned(), held.tenure);
+        let resource = context.resource.to_owned();
+        let tenure = held.tenure;
         context.actions.push(Action::Suspend { resource, tenure });
     }
 

@@ -167,7 +167,9 @@ impl VoterSet {
     /// The quorum status text: vote counts, each voter's reachability, and warnings.
     #[must_use]
     pub fn status(&self) -> String {
-        let (reachable, all, needed) = (self.reachable_votes(), self.all(), self.needed());
+        let reachable = self.reachable_votes();
+        let all = self.all();
+        let needed = self.needed();
         let verdict = if self.has_majority() { "this partition has quorum" } else { "this partition has NO quorum" };
         let mut text = format!("Votes: {reachable} of {all} are present, {needed} are needed: {verdict}");
         for voter in &self.voters {
@@ -209,7 +211,8 @@ impl VoterSet {
     /// `effects` has the text for each member whose loss costs more than the votes show.
     pub(crate) fn explain(&self, mut effects: BTreeMap<String, String>) -> String {
         let mut text = self.status();
-        let (all, needed) = (self.all(), self.needed());
+        let all = self.all();
+        let needed = self.needed();
         let _ = write!(
             text,
             "\n\nQuorum needs {needed} of {all} votes, so {} may be missing. If one more member is lost:",
@@ -254,7 +257,8 @@ impl VoterSet {
     }
 
     fn describe_impact(&self, impact: LossImpact, kind: MemberKind) -> String {
-        let (needed, then) = (self.needed(), self.without_majority());
+        let needed = self.needed();
+        let then = self.without_majority();
         match (impact, kind) {
             (LossImpact::GoesOn { left }, MemberKind::Node) => {
                 format!("{left} votes are left, and {needed} are needed: the other nodes take over its services")

@@ -109,7 +109,9 @@ fn volume_dependents(configuration: &Configuration) -> BTreeSet<&str> {
         let members = it.sets.iter().flat_map(|(set, role)| set.services.iter().map(|id| (id.as_str(), *role)));
         (members.clone().map(|(id, _)| id).collect(), members.collect())
     });
-    let (mut dependents, mut by_primary, mut reached) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new(), Vec::new());
+    let mut dependents = Vec::new();
+    let mut by_primary = BTreeMap::<&str, Vec<usize>>::new();
+    let mut reached = Vec::new();
     for (number, (bound, primaries)) in colocations.chain(sets).enumerate() {
         dependents.push(bound);
         for (primary, role) in primaries {
@@ -139,8 +141,10 @@ mod tests {
     const LOST: Instant = Instant::from_nanos(0);
 
     fn started() -> Vec<OperationRecord> {
-        let (operation, interval) = ("start".to_owned(), Duration::ZERO);
-        let (code, expected) = (code::OK, code::OK);
+        let operation = "start".to_owned();
+        let interval = Duration::ZERO;
+        let code = code::OK;
+        let expected = code::OK;
         vec![OperationRecord {
             call: 1,
             operation,
@@ -162,7 +166,9 @@ mod tests {
         let configuration = commands::load(&bare, &text).expect("the configuration parses").configuration;
         let ran = tree::all(&configuration.services).iter().map(|service| (service.id.clone(), started())).collect();
         let lost = NodeStatus { history: ran, is_expected: true, ..NodeStatus::default() };
-        let (is_member, has_manager, join) = (true, true, JoinState::Member);
+        let is_member = true;
+        let has_manager = true;
+        let join = JoinState::Member;
         let here = NodeStatus { is_member, has_manager, join, is_expected: true, ..NodeStatus::default() };
         let nodes = BTreeMap::from([("a".to_owned(), lost), ("b".to_owned(), here)]);
         (configuration, Status { has_quorum: true, had_quorum: true, nodes })
@@ -171,7 +177,8 @@ mod tests {
     /// The planned starts, and the end of the grace period, `after_s` seconds after the last contact with `a`.
     fn planned(text: &str, after_s: f64) -> (Vec<String>, Option<Duration>) {
         let (configuration, mut status) = lost(text);
-        let (now, last_contacts) = (LOST + Duration::from_secs_f64(after_s), BTreeMap::from([("a".to_owned(), LOST)]));
+        let now = LOST + Duration::from_secs_f64(after_s);
+        let last_contacts = BTreeMap::from([("a".to_owned(), LOST)]);
         let next = mark_possibly_running(&configuration, &mut status, &last_contacts, (now, Timestamp(0)), &|_| {
             LeaseTiming::ORDINARY
         });
@@ -211,7 +218,8 @@ mod tests {
         let mut configuration = lost("resource create data volume promotable\nresource create x0 Dummy\n").0;
         let model = configuration.services.pop().expect("x0 is the last resource");
         for number in 0..990 {
-            let (id, primary) = (format!("x{number}"), format!("x{}", number.max(1) - 1));
+            let id = format!("x{number}");
+            let primary = format!("x{}", number.max(1) - 1);
             configuration.services.push(Service { id: id.clone(), ..model.clone() });
             configuration.colocations.push(crate::configuration::Colocation::new("", id, primary, Score::ALWAYS));
         }

@@ -40,7 +40,8 @@ impl Duty {
     #[must_use]
     pub fn applies(self, state: &ClusterState, node: &str, name: &str) -> bool {
         let Some(volume) = state.catalog.volumes.get(name) else { return false };
-        let (has_copy, is_holder) = (volume.copies.contains_key(node), holder(state, name) == Some(node));
+        let has_copy = volume.copies.contains_key(node);
+        let is_holder = holder(state, name) == Some(node);
         let mut snapshots = volume.snapshots.values();
         match self {
             Self::ClientRules => true,

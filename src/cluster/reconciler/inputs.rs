@@ -26,7 +26,8 @@ impl VolumeInputs {
         let record = state.catalog.volumes.get(name).cloned().map(Box::new);
         let tombstones: Vec<_> =
             state.catalog.tombstones.values().filter(|it| it.disk.volume == name).cloned().collect();
-        let (steps, mounted) = (due_steps(state, node, name), mounts.protected_volumes(state, name));
+        let steps = due_steps(state, node, name);
+        let mounted = mounts.protected_volumes(state, name);
         let mut duties: BTreeSet<_> = Duty::ALL.into_iter().filter(|duty| duty.applies(state, node, name)).collect();
         duties.extend((!steps.is_empty()).then_some(Duty::Steps));
         duties.extend((!mounted.is_empty()).then_some(Duty::ClientRules));

@@ -112,7 +112,8 @@ impl Reconciler {
 
     /// The volumes whose inputs may depend on `keys`. It reads the mounts again if those do.
     fn affected_volumes(&mut self, state: &ClusterState, keys: &BTreeSet<&ChangedKey>) -> BTreeSet<String> {
-        let (mut names, catalog) = (BTreeSet::new(), &state.catalog);
+        let mut names = BTreeSet::new();
+        let catalog = &state.catalog;
         let reads_all = keys.iter().any(|key| matches!(key, ChangedKey::Everything | ChangedKey::Node(_)));
         if reads_all {
             let discarded = catalog.tombstones.values().map(|it| &it.disk.volume);

@@ -110,7 +110,9 @@ mod tests {
 
     /// The pause after each of twenty runs that end with `outcome`.
     fn pauses(outcome: Outcome, is_woken: bool) -> Vec<Duration> {
-        let (mut queue, mut now, mut pauses) = (DutyQueue::default(), Instant::default(), Vec::new());
+        let mut queue = DutyQueue::default();
+        let mut now = Instant::default();
+        let mut pauses = Vec::new();
         queue.wake("data");
         while pauses.len() < 20 && queue.start_next(now).is_some() {
             if is_woken {
@@ -134,7 +136,8 @@ mod tests {
 
     #[test]
     fn unfinished_duty_backs_off_even_if_its_failures_wake_it() {
-        let (waiting, failed) = (pauses(Outcome::Waiting, false), pauses(Outcome::Failed, true));
+        let waiting = pauses(Outcome::Waiting, false);
+        let failed = pauses(Outcome::Failed, true);
         assert_eq!((waiting[0], waiting[19]), (RETRY_DELAY_MIN, RETRY_DELAY_MAX));
         assert_eq!((failed[0], failed[19]), (Duration::ZERO, RETRY_DELAY_MAX));
     }

@@ -95,7 +95,8 @@ pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFai
     let predictor = Predictor::new(state, voting, now);
     let Prediction { partitions, plan, unfenceable, volumes } = predictor.predict(failures);
     let mut text = format!("If {}:\n\nMembers:", failures.describe());
-    let (left, needed) = (voting.votes(|voter| partitions.is_quorate(&voter.name)), voting.needed());
+    let left = voting.votes(|voter| partitions.is_quorate(&voter.name));
+    let needed = voting.needed();
     let names = partitions.quorate.join(" and ");
     let _ = match partitions.failover_method {
         Some(FailoverMethod::Fencing) => write!(text, "\n  * {names} fences the other node and continues alone"),
@@ -143,9 +144,11 @@ fn write_services(predictor: &Predictor<'_>, plan: &Plan, text: &mut String) {
     let current = &predictor.predict(&SimulatedFailures::default()).plan;
     text.push_str("\n\nServices:");
     let services: BTreeSet<&str> = plan.placements.iter().map(|placement| placement.service.as_str()).collect();
-    let (mut count, others) = (0, services.into_iter().filter(|it| !predictor.volumes.contains_key(*it)));
+    let mut count = 0;
+    let others = services.into_iter().filter(|it| !predictor.volumes.contains_key(*it));
     for service in others {
-        let (before, after) = (places(current, service, false), places(plan, service, true));
+        let before = places(current, service, false);
+        let after = places(plan, service, true);
         if before != after {
             count += 1;
             let placement =
@@ -212,8 +215,11 @@ constraint order promote data-clone then start vip
             }
         }
         let grantee = grants::Grantee { node: "a".into(), incarnation };
-        let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
-        let (lost, version, expiry_checked_by) = (BTreeSet::new(), 0, None);
+        let found = BTreeMap::from([(0, 2)]);
+        let generations = BTreeMap::from([(0, 4)]);
+        let lost = BTreeSet::new();
+        let version = 0;
+        let expiry_checked_by = None;
         let force = grants::GrantEntry::Force { grantee, lost, version, found, generations, expiry_checked_by };
         apply(Entry::Grant { resource: "data".into(), entry: force });
         let claim = grants::HolderClaim { epoch: 1, incarnation, version: 1 };
@@ -237,7 +243,9 @@ constraint order promote data-clone then start vip
                 told: None,
                 peer: None,
             };
-            let (node, service, reason) = (node.into(), service.into(), String::new());
+            let node = node.into();
+            let service = service.into();
+            let reason = String::new();
             let took = std::time::Duration::ZERO;
             let report =
                 Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took };

@@ -201,7 +201,8 @@ mod tests {
     fn cut_off(member: &str) -> (Sample, Isolation) {
         let mut sample = Sample::new("resource create web systemd:web");
         sample.result("web", "a", "start", 0);
-        let (mut unlogged, mut local) = (sample.clone(), LocalResults::default());
+        let mut unlogged = sample.clone();
+        let mut local = LocalResults::default();
         for (service, operation) in [("data", "promote"), ("web", "stop"), ("data", "demote")] {
             local.record(&unlogged.result(service, "a", operation, 0));
         }

@@ -53,7 +53,8 @@ pub fn render_sections(
     plan: &Plan,
     arguments: &[String],
 ) -> String {
-    let (mut text, marks) = (String::new(), management_marks(configuration));
+    let mut text = String::new();
+    let marks = management_marks(configuration);
     for argument in arguments {
         match argument.as_str() {
             "nodes" => write_nodes(&mut text, header, plan),
@@ -276,7 +277,8 @@ fn is_expected(record: &crate::status::OperationRecord) -> bool {
 /// The sections that `status --full` adds: node attributes, and fail counts.
 #[must_use]
 pub fn details(configuration: &Configuration, status: &Status) -> String {
-    let (mut attributes, mut counts) = (String::new(), String::new());
+    let mut attributes = String::new();
+    let mut counts = String::new();
     for node in &configuration.nodes {
         let known = status.nodes.get(&node.name);
         // Names that start with `#` are the cluster's own.
@@ -287,7 +289,9 @@ pub fn details(configuration: &Configuration, status: &Status) -> String {
                 write!(attributes, "\n  * {}: {}", node.name, format!("{name}={value}").replace(char::is_control, " "));
         }
         for failure in known.into_iter().flat_map(|known| &known.failures) {
-            let (service, operation, count) = (&failure.service, &failure.operation, failure.count);
+            let service = &failure.service;
+            let operation = &failure.operation;
+            let count = failure.count;
             let _ = write!(counts, "\n  * {}: {service} {operation}: fail-count={count}", node.name);
         }
     }
@@ -338,7 +342,9 @@ mod tests {
         let mut state = ClusterState::default();
         let mut apply = |entry| state.apply(LeaderId::default(), &entry).expect("the entry is valid");
         for (number, node) in [(1, "alpha"), (2, "bravo")] {
-            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member = Member { number, kind, addresses, fingerprint, incarnation: None };
             apply(Entry::Admit { node: node.into(), member });
         }
@@ -347,7 +353,8 @@ mod tests {
                     resource create address vip ip=192.0.2.1 --group site\n";
         let configuration =
             commands::load(&effective::written(&state), text).expect("the configuration parses").configuration;
-        let (at, by) = (Timestamp(0), "root".to_owned());
+        let at = Timestamp(0);
+        let by = "root".to_owned();
         let revision = Revision { number: 0, at, by, sentence: "config load".into(), configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");
         let configuration = effective::configuration(&state);

@@ -19,11 +19,14 @@ impl Sample {
     /// Builds a cluster whose nodes all run `data`, without a holder. `hosts` names the nodes of site 0, and after a `|` those
     /// of site 1. A node whose name begins with `x` is diskless. `minimum` is that of site 0.
     pub(crate) fn with_copies(hosts: &str, minimum: u8, in_sync: &str) -> Self {
-        let (mut sample, mut set) = (Self { state: ClusterState::default(), calls: 0 }, CopySet::default());
+        let mut sample = Self { state: ClusterState::default(), calls: 0 };
+        let mut set = CopySet::default();
         let nodes =
             (0..).zip(hosts.split('|')).flat_map(|(site, nodes)| nodes.split_whitespace().map(move |it| (site, it)));
         for (node_id, (site, node)) in (0_u8..).zip(nodes) {
-            let (number, kind, addresses) = (u64::from(node_id) + 1, MemberKind::Node, Vec::new());
+            let number = u64::from(node_id) + 1;
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
             let member = Member { number, kind, addresses, fingerprint: String::new(), incarnation: Some(INCARNATION) };
             sample.state.members.insert(node.into(), member);
             sample.report(Report::Joined { node: node.into(), daemon: Some(INCARNATION), at: None });
@@ -78,7 +81,9 @@ impl Sample {
 
     /// Grants `data` to `node`, after the lease of any holder has expired.
     pub(crate) fn grant_to(&mut self, node: &str) -> Result<(), Refusal> {
-        let (grantee, after, expiry_checked_by) = (self.grantee(node), self.record().epoch, Some(LeaderId::default()));
+        let grantee = self.grantee(node);
+        let after = self.record().epoch;
+        let expiry_checked_by = Some(LeaderId::default());
         self.apply_grant(GrantEntry::Grant { grantee, after, generations: [(0, 0x7000)].into(), expiry_checked_by })
     }
 

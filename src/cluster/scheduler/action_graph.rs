@@ -171,8 +171,12 @@ impl ActionGraph {
             return *index;
         }
         let is_possible = node.is_some();
-        let (is_fixed, is_pseudo, is_migration, is_blocked) = (false, false, false, false);
-        let (blocked_by, milestone) = (None, None);
+        let is_fixed = false;
+        let is_pseudo = false;
+        let is_migration = false;
+        let is_blocked = false;
+        let blocked_by = None;
+        let milestone = None;
         let step = GraphStep {
             part,
             task,
@@ -263,7 +267,8 @@ impl ActionGraph {
         for edge in &self.edges {
             self.leaf_steps(edge.first).into_iter().for_each(|first| next[first.0].push(edge.then));
         }
-        let (mut found, mut left) = (BTreeSet::new(), vec![step]);
+        let mut found = BTreeSet::new();
+        let mut left = vec![step];
         while let Some(first) = left.pop() {
             left.extend(next[first.0].iter().filter(|then| found.insert(**then)));
         }
@@ -330,7 +335,8 @@ impl ActionGraph {
         &mut self,
         OrderingEdge { first: StepIndex(first), then: StepIndex(then), flags }: OrderingEdge,
     ) -> [Option<usize>; 2] {
-        let (one, other) = (&self.all[first], &self.all[then]);
+        let one = &self.all[first];
+        let other = &self.all[then];
         let before = (one.state(), other.state());
         let cause = one.blocked_by.or(one.part);
         let wants_then = flags.implies_then && one.is_wanted && !one.is_migration;

@@ -67,7 +67,8 @@ impl Scheduler<'_> {
             leaving.entry(self.steps.all[stop.0].node).or_default().push(stop);
         }
         for start in self.steps.with_tasks(&[Task::Start]) {
-            let (part, node) = (self.steps.all[start.0].part, self.steps.all[start.0].node);
+            let part = self.steps.all[start.0].part;
+            let node = self.steps.all[start.0].node;
             for stop in leaving.get(&node).cloned().unwrap_or_default() {
                 if self.steps.all[stop.0].part != part {
                     self.steps.add_edge(stop, start, EdgeFlags::ORDER_ONLY);
@@ -141,7 +142,8 @@ impl Scheduler<'_> {
 
     /// The number of attributes in which `other` has more free capacity than `one`, minus those in which it has less.
     pub(super) fn compare_capacity(&self, one: NodeIndex, other: NodeIndex) -> i64 {
-        let (one, other) = (&self[one].capacity, &self[other].capacity);
+        let one = &self[one].capacity;
+        let other = &self[other].capacity;
         let names: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
         let free = |amounts: &Utilization, name: &String| amounts.get(name).copied().unwrap_or(0);
         names.into_iter().map(|name| (free(other, name) - free(one, name)).signum()).sum()

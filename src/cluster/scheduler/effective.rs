@@ -364,7 +364,8 @@ pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>
         }
     }
     let transitive_dependents = |(volume, resource)| {
-        let (mut found, mut left) = (BTreeSet::new(), vec![&volume]);
+        let mut found = BTreeSet::new();
+        let mut left = vec![&volume];
         while let Some(leader) = left.pop() {
             left.extend(direct_dependents.get(leader).into_iter().flatten().filter(|it| found.insert((*it).clone())));
         }
@@ -438,14 +439,18 @@ pub(crate) mod tests {
     pub(crate) fn state(text: &str) -> ClusterState {
         let mut state = ClusterState::default();
         for (number, node) in [(1, "a"), (2, "b")] {
-            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member = Member { number, kind, addresses, fingerprint, incarnation: None };
             state.apply(LeaderId::default(), &Entry::Admit { node: node.into(), member }).unwrap();
             let report = Report::Joined { node: node.into(), daemon: None, at: None };
             state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
         }
         let configuration = commands::load(&written(&state), text).unwrap().configuration;
-        let (at, by, description) = (Timestamp(0), String::new(), String::new());
+        let at = Timestamp(0);
+        let by = String::new();
+        let description = String::new();
         let revision = Revision { number: 0, at, by, sentence: description, configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
         state
@@ -517,7 +522,8 @@ resource create data volume promotable
 constraint location add likes-b data-clone b INFINITY role=Promoted
 ";
         let mut state = state(text);
-        let (leader, start) = (LeaderId::default(), Incarnation { counter: 1, random: 1 });
+        let leader = LeaderId::default();
+        let start = Incarnation { counter: 1, random: 1 };
         for node in ["a", "b"] {
             state.apply(leader, &Entry::Start { node: node.into(), incarnation: start }).unwrap();
         }

@@ -38,7 +38,9 @@ impl<'a> Scheduler<'a> {
             let has_influence = colocation.has_say.or(self[dependent].meta.is_critical).unwrap_or(true);
             let scope =
                 if colocation.attribute.is_some() { LocationScope::AttributeOf(index) } else { LocationScope::Node };
-            let (dependent_role, primary_role, score) = (*dependent_role, *primary_role, *score);
+            let dependent_role = *dependent_role;
+            let primary_role = *primary_role;
+            let score = *score;
             self.colocations.push(ColocationEdge {
                 dependent,
                 dependent_role,
@@ -94,8 +96,10 @@ impl<'a> Scheduler<'a> {
                 }
             }
             let Some((one, one_role)) = position.checked_sub(1).map(|before| &sets[before]) else { continue };
-            let (other, other_role) = (set, role);
-            let (mut dependents, mut primaries) = (parts(self, one), parts(self, other));
+            let other = set;
+            let other_role = role;
+            let mut dependents = parts(self, one);
+            let mut primaries = parts(self, other);
             if one.is_sequential {
                 dependents.truncate(1);
             }

@@ -106,7 +106,8 @@ impl Scheduler<'_> {
         }
         let history = self.status.nodes.get(&name).and_then(|status| status.history.get(self[leaf].name()));
         if let Some(probe) = history.into_iter().flatten().find(|record| self.is_unavailable(leaf, record)) {
-            let (result, service) = (crate::agents::result::describe_code(probe.code), self[leaf].name());
+            let result = crate::agents::result::describe_code(probe.code);
+            let service = self[leaf].name();
             reasons.push(format!("its probe returned '{result}' (to probe again: shimai resource cleanup {service})"));
         }
         let failures = self.fail_count(leaf, node);
@@ -144,7 +145,8 @@ impl Scheduler<'_> {
     }
 
     fn explain_promotion(&self, leaf: PartIndex, node: NodeIndex) -> String {
-        let (service, attributes) = (self[leaf].name(), &self[node].attributes);
+        let service = self[leaf].name();
+        let attributes = &self[node].attributes;
         let score = attributes.get(&format!("master-{service}")).and_then(|score| score.parse::<Score>().ok());
         let volume = effective::granted_volumes(self.configuration).remove(service);
         let note = attributes.get(&effective::copies::note_attribute(service)).map(String::as_str);
@@ -204,7 +206,8 @@ impl Scheduler<'_> {
                 continue;
             }
             let role = colocation.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
-            let (one, other) = (&colocation.dependent, &colocation.primary);
+            let one = &colocation.dependent;
+            let other = &colocation.primary;
             let rule = match colocation.score {
                 Score::ALWAYS => format!("{one} must run on the same node as {other}{role}"),
                 Score::NEVER => format!("{one} must not run on the same node as {other}{role}"),

@@ -51,7 +51,8 @@ impl Scheduler<'_> {
             return BTreeMap::new();
         }
         let priorities: Vec<Score> = self.nodes().map(|node| self.node_priority(node)).collect();
-        let (highest, lowest) = (priorities.iter().max(), priorities.iter().min());
+        let highest = priorities.iter().max();
+        let lowest = priorities.iter().min();
         let is_delayed =
             |node: &NodeIndex| !self[*node].is_online && Some(&priorities[node.0]) == highest && highest != lowest;
         self.fence_targets().into_iter().filter(is_delayed).map(|node| (self[node].name.clone(), delay)).collect()

@@ -45,7 +45,8 @@ pub(super) enum ResultClass {
 impl Scheduler<'_> {
     /// Replays the recorded operations of all nodes, to derive the state of each service.
     pub(super) fn replay_histories(&mut self) {
-        let (mut possibly_active, mut possibly_stale) = (Vec::new(), Vec::new());
+        let mut possibly_active = Vec::new();
+        let mut possibly_stale = Vec::new();
         let mut nodes: Vec<NodeIndex> = self.nodes().collect();
         nodes.sort_by_key(|node| self[*node].attributes.get(STATUS_POSITION).and_then(|it| it.parse::<usize>().ok()));
         for node in nodes {

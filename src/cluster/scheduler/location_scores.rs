@@ -63,7 +63,9 @@ impl<'a> Scheduler<'a> {
         let mut location_scores = Vec::new();
         for Location { id, service, node, score, is_for_promoted, .. } in &configuration.locations {
             let node = self.nodes().find(|index| self[*index].name == *node);
-            let (score, is_for_promoted, discovery) = (*score, *is_for_promoted, Discovery::Always);
+            let score = *score;
+            let is_for_promoted = *is_for_promoted;
+            let discovery = Discovery::Always;
             location_scores.extend(node.map(|node| LocationScore {
                 id,
                 service,
@@ -85,7 +87,8 @@ impl<'a> Scheduler<'a> {
                         None => Score::NEVER,
                     },
                 };
-                let (is_for_promoted, discovery) = (*is_for_promoted, *discovery);
+                let is_for_promoted = *is_for_promoted;
+                let discovery = *discovery;
                 location_scores.push(LocationScore { id, service, node, score, is_for_promoted, discovery });
             }
         }

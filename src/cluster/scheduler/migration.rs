@@ -99,8 +99,8 @@ impl Scheduler<'_> {
 
     /// Orders a migration after those that leave its target node. If two services swap nodes, only one can wait.
     fn order_after_departures(&mut self, migration: &Migration, stops: &BTreeSet<StepIndex>) {
-        let (begin, target) =
-            (migration.migrate_to.unwrap_or(migration.migrate_from), self.steps.all[migration.migrate_from.0].node);
+        let begin = migration.migrate_to.unwrap_or(migration.migrate_from);
+        let target = self.steps.all[migration.migrate_from.0].node;
         let leaving: BTreeSet<StepIndex> =
             stops.iter().copied().filter(|stop| self.steps.all[stop.0].node == target).collect();
         if leaving.is_empty() {

@@ -119,9 +119,12 @@ impl<'a> Scheduler<'a> {
         now: Timestamp,
     ) -> Self {
         let node_infos = node_info::build_nodes(configuration, status);
-        let (parts, names, colocations, steps) =
-            (Vec::new(), BTreeMap::new(), ColocationGraph::default(), ActionGraph::default());
-        let (location_scores, failcounts_to_clear) = (Vec::new(), Vec::new());
+        let parts = Vec::new();
+        let names = BTreeMap::new();
+        let colocations = ColocationGraph::default();
+        let steps = ActionGraph::default();
+        let location_scores = Vec::new();
+        let failcounts_to_clear = Vec::new();
         let mut scheduler = Self {
             configuration,
             orphans,

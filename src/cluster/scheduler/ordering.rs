@@ -374,7 +374,8 @@ impl Scheduler<'_> {
                         ordering_components.len() - 1
                     })
                 };
-                let (kept, joined) = (component_of(first), component_of(then));
+                let kept = component_of(first);
+                let joined = component_of(then);
                 if kept != joined {
                     let members = std::mem::take(&mut ordering_components[joined]);
                     members.iter().for_each(|member| {

@@ -49,7 +49,8 @@ impl Scheduler<'_> {
     fn link_order(&self, order: &OrderConstraint, links: &mut Vec<OrderingLink>) {
         let (Some(first), Some(then)) = (self.find_part(&order.first), self.find_part(&order.then)) else { return };
         let kind = if order.is_mandatory { OrderKind::Mandatory } else { OrderKind::Optional };
-        let (one, other) = ((first, order.first_action), (then, order.then_action));
+        let one = (first, order.first_action);
+        let other = (then, order.then_action);
         // `clone-min` does not apply to ordered sets.
         let required_count = self[first]
             .meta
@@ -109,13 +110,17 @@ impl Scheduler<'_> {
             }
         }
         for pair in order.sets.windows(2) {
-            let (firsts, thens) = (self.parts_of(&pair[0]), self.parts_of(&pair[1]));
-            let (first_task, then_task) = (pair[0].action, pair[1].action);
+            let firsts = self.parts_of(&pair[0]);
+            let thens = self.parts_of(&pair[1]);
+            let first_task = pair[0].action;
+            let then_task = pair[1].action;
             let any_is_enough =
                 !pair[0].needs_all && matches!(first_task, OrderedAction::Start | OrderedAction::Promote);
             for (place, then) in thens.into_iter().enumerate() {
                 if any_is_enough && !firsts.is_empty() {
-                    let (first, first_task, then_task) = (firsts.clone(), task(first_task), task(then_task));
+                    let first = firsts.clone();
+                    let first_task = task(first_task);
+                    let then_task = task(then_task);
                     links.push(OrderingLink {
                         first,
                         first_task,

@@ -24,7 +24,8 @@ impl Scheduler<'_> {
         let actions = done.iter().map(|step| self.action(*step)).collect();
         self.record_block_reasons();
         let nodes = self.nodes.iter().map(describe_node).collect();
-        let (fencing_delays, next_change) = (self.fencing_delays(), self.next_change());
+        let fencing_delays = self.fencing_delays();
+        let next_change = self.next_change();
         Plan { nodes, placements: self.service_results(&done), actions, order, fencing_delays, next_change }
     }
 
@@ -37,7 +38,8 @@ impl Scheduler<'_> {
         let all = (0..self.steps.all.len()).map(StepIndex);
         let done = all.filter(|step| self.is_action(*step) && self.steps.is_planned(*step));
         done.map(|step| {
-            let (mut found, mut passed) = (BTreeSet::new(), BTreeSet::new());
+            let mut found = BTreeSet::new();
+            let mut passed = BTreeSet::new();
             let mut left = direct.get(&step).cloned().unwrap_or_default();
             while let Some(first) = left.pop() {
                 match &self.steps.all[first.0].milestone {
@@ -124,7 +126,8 @@ impl Scheduler<'_> {
 
     /// The nodes and role of a service after the steps in `done`.
     fn state_after(&self, part: PartIndex, done: &[StepIndex]) -> (Vec<NodeIndex>, Role) {
-        let (mut nodes, mut role) = (self[part].active_nodes(), self[part].role);
+        let mut nodes = self[part].active_nodes();
+        let mut role = self[part].role;
         nodes.retain(|node| !self[*node].is_fenced);
         let can_be_promoted = self.can_be_promoted(part);
         for StepIndex(index) in done {

@@ -115,7 +115,8 @@ impl StopObstacle {
 
 impl fmt::Display for StopObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { service, node, .. }, names) = (self, Vec::from_iter(self.storage.clone()).join(", "));
+        let Self { service, node, .. } = self;
+        let names = Vec::from_iter(self.storage.clone()).join(", ");
         f.write_str(&if self.is_blocked {
             format!(
                 "the cluster keeps {names} on {node}, because {service} has failed and may still run there; fix the cause or stop it by hand, then run `shimai resource cleanup {service}`"

@@ -100,7 +100,8 @@ impl Scheduler<'_> {
             ..
         } = transition;
         let now = &self[part];
-        let (role, dangling) = (now.role, now.dangling_migrations.clone());
+        let role = now.role;
+        let dangling = now.dangling_migrations.clone();
         let reloads = now.change == Some(ParameterChange::Reload) && now.is_managed && !now.is_failed;
         for current in active_nodes {
             if reloads {

@@ -149,7 +149,9 @@ impl VolumeReference {
         let is_silent = |host: &String| {
             !definitions.contains_key(host) && configuration.nodes.iter().any(|node| node.name == *host)
         };
-        let (mut hosts, mut numbers, mut may_be_elsewhere) = (BTreeSet::new(), BTreeSet::new(), definitions.is_empty());
+        let mut hosts = BTreeSet::new();
+        let mut numbers = BTreeSet::new();
+        let mut may_be_elsewhere = definitions.is_empty();
         for (node, definition) in definitions {
             match definition {
                 VolumeDefinition::Here { peers, volumes } => {

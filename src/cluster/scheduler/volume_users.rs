@@ -97,7 +97,8 @@ pub fn uses(configuration: &Configuration) -> BTreeSet<VolumeUse> {
         let named = rules.map(|rule| &rule.parameters).chain([&own]).filter_map(|it| it.get("volume"));
         for volume in named.filter(|volume| !volume.is_empty()) {
             let mut parts = volume.splitn(2, '/').map(str::to_owned);
-            let (resource, number) = (parts.next().unwrap_or_default(), parts.next());
+            let resource = parts.next().unwrap_or_default();
+            let number = parts.next();
             found.insert(VolumeUse { user: service.id.clone(), resource, number });
         }
     }
@@ -124,7 +125,8 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<ImpliedConstraints> 
     if uses.is_empty() {
         return Vec::new();
     }
-    let (providers, resources) = (providers(configuration), ResourceIndex::of(configuration));
+    let providers = providers(configuration);
+    let resources = ResourceIndex::of(configuration);
     let mut orders = Dependencies::of_orders(configuration, &resources);
     let mut colocations = Dependencies::of_colocations(configuration, &resources);
     let mut found: Vec<ImpliedConstraints> = Vec::new();
@@ -145,7 +147,8 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<ImpliedConstraints> 
             colocations.add(&[&root.id], &[&provider.id]);
         }
         let order = order(&cause.user, root, provider);
-        let (waiting, awaited) = (resources.primitives(&order.then), resources.primitives(&provider.id));
+        let waiting = resources.primitives(&order.then);
+        let awaited = resources.primitives(&provider.id);
         let before_volume = orders.needed_by(&awaited);
         let is_contradicted = waiting.iter().any(|it| before_volume.contains(it));
         if !is_contradicted {
@@ -167,7 +170,8 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<ImpliedConstraints> 
 /// A group is placed as a whole, so the colocation is the group's.
 fn colocation(user: &str, root: &Service, provider: &Service) -> Colocation {
     let is_scattered = matches!(root.kind, ServiceKind::Group(_)) && root.meta.is_together == Some(false);
-    let (dependent, primary) = (if is_scattered { user } else { &root.id }, &provider.id);
+    let dependent = if is_scattered { user } else { &root.id };
+    let primary = &provider.id;
     let primary_role = (provider.meta.is_promotable == Some(true)).then_some(Role::Promoted);
     let id = format!("implied-colocation-{dependent}-{primary}");
     Colocation { primary_role, ..Colocation::new(id, dependent, primary, Score::ALWAYS) }
@@ -175,7 +179,8 @@ fn colocation(user: &str, root: &Service, provider: &Service) -> Colocation {
 
 /// Group members before the user do not need the volume, and the volume may need them: an address for its link, say.
 fn order(user: &str, root: &Service, provider: &Service) -> OrderConstraint {
-    let (first, then) = (&provider.id, if matches!(root.kind, ServiceKind::Clone(_)) { &root.id } else { user });
+    let first = &provider.id;
+    let then = if matches!(root.kind, ServiceKind::Clone(_)) { &root.id } else { user };
     let is_promotable = provider.meta.is_promotable == Some(true);
     let first_action = if is_promotable { OrderedAction::Promote } else { OrderedAction::Start };
     OrderConstraint { first_action, ..OrderConstraint::new(format!("implied-order-{first}-{then}"), first, then) }

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn reader_gets_each_key_once_and_none_for_a_refused_entry() {
-        let (mut sample, mut cursor) = (Sample::with_copies("a b c", 2, "a b"), ChangeCursor::default());
+        let mut sample = Sample::with_copies("a b c", 2, "a b");
+        let mut cursor = ChangeCursor::default();
         assert_eq!(keys(&mut cursor, &sample.state), [ChangedKey::Everything]);
         sample.grant_to("c").unwrap_err();
         assert_eq!(keys(&mut cursor, &sample.state), []);
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn snapshot_older_state_and_long_gap_change_everything() {
-        let (mut sample, mut cursor) = (Sample::new(""), ChangeCursor::default());
+        let mut sample = Sample::new("");
+        let mut cursor = ChangeCursor::default();
         let stored = serde_json::to_string(&sample.state).unwrap();
         for _ in 0..2 {
             sample.state = serde_json::from_str(&stored).unwrap();

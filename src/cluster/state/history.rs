@@ -303,7 +303,9 @@ mod tests {
     }
 
     fn ended(node: &str, service: &str, record: OperationRecord) -> Report {
-        let (node, service, incarnation) = (node.into(), service.into(), Incarnation::default());
+        let node = node.into();
+        let service = service.into();
+        let incarnation = Incarnation::default();
         Report::Operation {
             node,
             service,
@@ -331,8 +333,10 @@ mod tests {
 
     #[test]
     fn the_last_of_each_kind_is_remembered() {
-        let (probe, start) = (record(1, "monitor", 0, 7), record(2, "start", 0, 0));
-        let (monitor, stop) = (record(3, "monitor", 10, 0), record(5, "stop", 0, 0));
+        let probe = record(1, "monitor", 0, 7);
+        let start = record(2, "start", 0, 0);
+        let monitor = record(3, "monitor", 10, 0);
+        let stop = record(5, "stop", 0, 0);
         let broken = record(4, "monitor", 10, 1);
         check(std::slice::from_ref(&probe), &[1], Score::ZERO);
         check(&[probe.clone(), start.clone(), monitor.clone()], &[2, 3], Score::ZERO);
@@ -371,7 +375,8 @@ mod tests {
         let after = |graceful_shutdown: bool| {
             let mut status = Status::default();
             apply(&mut status, None, &Report::Joined { node: "a".into(), daemon, at: None });
-            let (name, value) = (SHUTDOWN_ATTRIBUTE.into(), Some("1".into()));
+            let name = SHUTDOWN_ATTRIBUTE.into();
+            let value = Some("1".into());
             if graceful_shutdown {
                 apply(&mut status, None, &Report::Attribute { node: "a".into(), name, value });
             }

@@ -619,8 +619,8 @@ mod tests {
         for (node, number) in [("a", 1), ("b", 2)] {
             apply_entry(&mut state, Entry::Admit { node: node.into(), member: member(number) }).unwrap();
         }
-        let (leave, remove_member) =
-            (|node: &str| Entry::Leave { node: node.into() }, Entry::Dismiss { node: "a".into() });
+        let leave = |node: &str| Entry::Leave { node: node.into() };
+        let remove_member = Entry::Dismiss { node: "a".into() };
         assert_eq!(apply_entry(&mut state, remove_member.clone()), Err(Refusal::Staying("a".into())));
         assert_eq!(apply_entry(&mut state, leave("c")), Err(Refusal::Unknown("c".into())));
         apply_entry(&mut state, leave("a")).unwrap();
@@ -682,7 +682,9 @@ mod tests {
                 told: None,
                 peer: None,
             };
-            let (node, service, incarnation) = ("a".into(), "web".into(), start(counter));
+            let node = "a".into();
+            let service = "web".into();
+            let incarnation = start(counter);
             Entry::Report(Report::Operation {
                 node,
                 service,
@@ -726,7 +728,8 @@ mod tests {
         let mut state = ClusterState::default();
         let change = |from| {
             let configuration = Configuration::default();
-            let (by, description) = ("root".into(), "property set".into());
+            let by = "root".into();
+            let description = "property set".into();
             Entry::Configure {
                 from,
                 revision: Revision { number: 0, at: Timestamp(0), by, sentence: description, configuration },

@@ -78,7 +78,8 @@ pub fn awaits_missing_voter(
     if state.members.len() <= 1 || stopping.iter().any(|other| is_online(state, other)) {
         return false;
     }
-    let (mut staying, mut stopping) = (staying.clone(), stopping.clone());
+    let mut staying = staying.clone();
+    let mut stopping = stopping.clone();
     stopping.extend(staying.take(node));
     ends_quorum(state, current, &staying, &stopping)
 }
@@ -109,7 +110,8 @@ pub fn loses_minimum(state: &ClusterState, resource: &str) -> bool {
 #[must_use]
 pub fn is_needed_until_resync(state: &ClusterState, resource: &str, node: &str, staying: &BTreeSet<String>) -> bool {
     let Some((record, copies)) = state.grants.record(resource).zip(state.grants.copies(resource)) else { return false };
-    let ((in_sync, minimum), site) = (usable_copies(state, resource), copies.serving_site(record));
+    let (in_sync, minimum) = usable_copies(state, resource);
+    let site = copies.serving_site(record);
     let others = || copies.set.copies().filter(|(name, host)| host.site == site && staying.contains(*name));
     record.holder.is_some()
         && in_sync.contains(&node)

@@ -148,7 +148,8 @@ fn voter_count(votes: &Votes) -> usize {
 
 /// The nodes in the serving site of any volume, and those that are only in asynchronous sites.
 fn hosts_by_site(state: &ClusterState) -> (BTreeSet<&String>, BTreeSet<&String>) {
-    let (mut serving, mut remote) = (BTreeSet::new(), BTreeSet::new());
+    let mut serving = BTreeSet::new();
+    let mut remote = BTreeSet::new();
     for (volume, record) in state.grants.records() {
         let Some(copies) = state.grants.copies(volume) else {
             let created = state.catalog.volumes.get(volume).into_iter().flat_map(|it| it.copies.keys());

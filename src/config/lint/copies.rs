@@ -28,7 +28,8 @@ pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &m
     let connections = resource.connections.iter().map(|it| &it.net).chain(resource.meshes.iter().map(|it| &it.net));
     let volumes = resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes));
     for line in sections.chain(connections).chain(volumes.map(|it| &it.disk_options)).flat_map(|options| &options.0) {
-        let (option, name) = (line.spec.name, &resource.name);
+        let option = line.spec.name;
+        let name = &resource.name;
         if is_ignored_by_copies(line.spec, &line.value) {
             lints.report_once(
                 &line.place,

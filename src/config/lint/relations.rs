@@ -126,7 +126,8 @@ const RULES: &[RelationRule] = &[
     RelationRule {
         options: &[(Disk, "discard-granularity"), (Disk, "block-size")],
         check: |scope| {
-            let (granularity, block) = (scope.disk.number("discard-granularity"), scope.disk.number("block-size"));
+            let granularity = scope.disk.number("discard-granularity");
+            let block = scope.disk.number("block-size");
             let is_wrong = block > 0 && !granularity.is_multiple_of(block);
             is_wrong.then(|| format!("discard-granularity {granularity} is not a multiple of block-size {block}"))
         },
@@ -183,14 +184,16 @@ fn check_discard_policy(scope: &Scope, name: &str) -> Option<String> {
 
 /// Reports a time option `name` that is not shorter than `other`.
 fn check_shorter(net: &MergedOptions, name: &str, other: &str) -> Option<String> {
-    let (own, limit) = (net.duration(name), net.duration(other));
+    let own = net.duration(name);
+    let limit = net.duration(other);
     (own >= limit)
         .then(|| format!("{name} ({} s) must be lower than {other} ({} s)", own.as_secs_f64(), limit.as_secs_f64()))
 }
 
 /// Reports a resync rate above `c-max-rate`. A fixed rate has no such limit.
 fn check_rate(scope: &Scope, name: &str) -> Option<String> {
-    let (own, ceiling) = (scope.disk.number(name), scope.disk.number("c-max-rate"));
+    let own = scope.disk.number(name);
+    let ceiling = scope.disk.number("c-max-rate");
     let is_wrong = scope.disk.number("c-plan-ahead") != 0 && ceiling != 0 && own > ceiling;
     is_wrong.then(|| format!("{name} ({own} KiB/s) is above c-max-rate ({ceiling} KiB/s)"))
 }

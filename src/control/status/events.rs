@@ -79,8 +79,10 @@ pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<Event
 /// order, so the resource comes last.
 #[must_use]
 pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: EventOptions) -> Vec<EventLine> {
-    let (before, after) = (objects(before), objects(after));
-    let (old, new) = (by_identity(&before), by_identity(&after));
+    let before = objects(before);
+    let after = objects(after);
+    let old = by_identity(&before);
+    let new = by_identity(&after);
     let gone = before.iter().rev().filter(|old| !new.contains_key(&old.identity));
     let mut lines: Vec<EventLine> = gone.map(|old| old.line("destroy", None, options, |_| false)).collect();
     lines.extend(after.iter().filter_map(|new| match old.get(&new.identity) {
@@ -511,7 +513,8 @@ mod tests {
 
     #[test]
     fn resync_progress_is_an_event_and_its_end_shows_as_state_changes() {
-        let (mut more, object) = (syncing(), "change peer-device name:data peer-node-id:1 conn-name:bravo volume:0");
+        let mut more = syncing();
+        let object = "change peer-device name:data peer-node-id:1 conn-name:bravo volume:0";
         more.peers[0].volumes[0].sync.as_mut().expect("a resync is running").done_percent = 18.71;
         assert_eq!(changes(&[syncing()], &[more.clone()], PLAIN), [format!("{object} done:18.71")]);
         more.peers[0].volumes[0].sync = None;

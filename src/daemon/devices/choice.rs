@@ -39,7 +39,8 @@ impl Drivers {
     pub(super) async fn probe(wanted: FrontEnd, has_io_uring: bool) -> Self {
         let mut drivers = Self { is_privileged: has_sys_admin(), ..Self::default() };
         let matters = |front_end| drivers.is_privileged && [front_end, FrontEnd::Auto].contains(&wanted);
-        let (ublk_matters, nbd_matters) = (matters(FrontEnd::Ublk) && has_io_uring, matters(FrontEnd::Nbd));
+        let ublk_matters = matters(FrontEnd::Ublk) && has_io_uring;
+        let nbd_matters = matters(FrontEnd::Nbd);
         if ublk_matters
             && load("ublk_drv", "/dev/ublk-control").await
             && let Ok(support) = blocking(UblkSupport::probe).await

@@ -161,7 +161,8 @@ impl Devices {
         let is_kept = Arc::clone(&self.is_kept);
         let reconnections = Arc::clone(&self.reconnections);
         spawn(async move {
-            let (resource, path) = (device.target.resource.clone(), device.path());
+            let resource = device.target.resource.clone();
+            let path = device.path();
             let latest = instruction.clone();
             let must_wait = move || is_kept.load(Ordering::SeqCst) || latest.current() == Instruction::Keep;
             let released = async { instruction.wait_for(|it| *it == Instruction::Release).await.is_ok() };

@@ -229,7 +229,8 @@ pub(super) async fn create(node: &Node, server: &Server, device: &mut KernelDevi
     let opened = Arc::new(export.open().await?);
     // The timeout process fails the device first. The driver's own limit applies to new requests only.
     let reconnect_delay = node.devices.timeout * 2;
-    let (recorded, socket) = (device.clone(), Arc::clone(&opened));
+    let recorded = device.clone();
+    let socket = Arc::clone(&opened);
     *device = blocking(move || connect_free_device(recorded, &socket, reconnect_delay)).await?;
     tokio::join!(configure_queue(device, &[("io_timeout", "1000")]), apply_scheduler(device.clone()));
     if let Some(warning) = selinux_warning(&device.path()).await {

@@ -92,7 +92,8 @@ async fn attach(node: &Node, record: PathBuf, target: DeviceTarget, wanted: Fron
         Ok(front_end) => front_end,
         Err(reply) => return reply,
     };
-    let (resource, volume) = (target.resource.clone(), target.volume);
+    let resource = target.resource.clone();
+    let volume = target.volume;
     let mut created = create(node, record.clone(), target.clone(), front_end).await;
     // Some kernels compare the server's process id with its id on the host, and so start no ublk device in a PID namespace.
     if (wanted, front_end) == (FrontEnd::Auto, FrontEnd::Ublk)
@@ -133,7 +134,8 @@ async fn create(node: &Node, record: PathBuf, target: DeviceTarget, front_end: F
     // A node that does not serve the volume refuses here, and says which node does.
     let export = describe_export(&server.socket(node), &target.export, STEP_TIMEOUT).await?;
     ensure_timeout_process(node)?;
-    let (promotion_id, daemon) = (server.promotion_id().await, node.devices.daemon);
+    let promotion_id = server.promotion_id().await;
+    let daemon = node.devices.daemon;
     let mut device = blocking(move || KernelDevice::create(record, target, front_end, promotion_id, daemon)).await?;
     let connected = match front_end {
         FrontEnd::Ublk => ublk::create(node, &server, &mut device, export).await.map(Connection::Ublk),

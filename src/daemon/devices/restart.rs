@@ -50,7 +50,8 @@ pub(crate) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<Pau
     let file = ResumeFile::read(&ResumeFile::path(node.run_dir(), name));
     let record = file.map(|file| file.record).filter(|record| record.is_complete);
     fail_devices(node.run_dir(), name, record.as_ref().map(|record| record.promotion)).await;
-    let ((sender, outcome), deadline) = (unbounded_channel(), clock::now() + limit);
+    let (sender, outcome) = unbounded_channel();
+    let deadline = clock::now() + limit;
     node.predecessors.insert(name.to_owned(), Predecessor { record: record?, deadline, outcome: sender });
     Some(PausedPromotion { name: name.to_owned(), outcome, deadline })
 }

@@ -158,7 +158,8 @@ struct ResourceTakeover {
 
 /// Finds what the previous daemon has left, and fails the devices that cannot continue. Call it before anything can start a resource.
 pub(crate) async fn prepare(node: &Node) -> Takeover {
-    let (run_dir, now) = (node.run_dir(), clock::now());
+    let run_dir = node.run_dir();
+    let now = clock::now();
     let handover = Handover::read(run_dir);
     let planned_deadline = handover.as_ref().map(|handover| Instant::from_nanos(handover.deadline_nanos));
     let handed = handover.map(|handover| handover.resources).unwrap_or_default();
@@ -170,7 +171,9 @@ pub(crate) async fn prepare(node: &Node) -> Takeover {
     let devices: Vec<(String, u64)> =
         of_resources.filter_map(|device| Some((device.resource, device.promotion_id?))).collect();
     let names: BTreeSet<&String> = handed.keys().chain(devices.iter().map(|(name, _)| name)).collect();
-    let (mut resources, mut results, mut grants) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut resources = Vec::new();
+    let mut results = BTreeMap::new();
+    let mut grants = BTreeMap::new();
     for name in names {
         let was_primary = handed.get(name).is_some_and(|handed| handed.is_primary);
         let is_wanted = |file: &ResumeFile| was_primary || devices.contains(&(name.clone(), file.record.promotion));
@@ -191,7 +194,8 @@ pub(crate) async fn prepare(node: &Node) -> Takeover {
         match file {
             Some(ResumeFile { configuration, record }) => {
                 grants.extend(record.grant.map(|grant| (name.clone(), grant)));
-                let ((outcome, receiver), deadline) = (unbounded_channel(), deadline_for(record.grant.is_some()));
+                let (outcome, receiver) = unbounded_channel();
+                let deadline = deadline_for(record.grant.is_some());
                 resource.configuration = record.grant.is_none().then_some(configuration);
                 (resource.outcome, resource.deadline) = (Some(receiver), deadline);
                 node.predecessors.insert(name.clone(), Predecessor { record, deadline, outcome });
@@ -278,7 +282,8 @@ async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -
         if managed::has_grants(node, &resource.name).await.is_some() {
             return Err(TakeoverError::NotGranted);
         }
-        let (node, name) = (Arc::clone(node), resource.name.clone());
+        let node = Arc::clone(node);
+        let name = resource.name.clone();
         let up = operate::run_uncancellable(async move {
             let out = ReplySink::discarding();
             let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;

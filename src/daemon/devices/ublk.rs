@@ -90,7 +90,8 @@ pub(super) async fn create(
 
 /// Serves a device whose daemon has ended. The kernel sends the requests that were in flight again.
 pub(super) async fn recover(node: &Node, server: &Server, device: &KernelDevice) -> io::Result<Connection> {
-    let (found, deadline) = (device.ublk()?, Instant::now() + RECOVERY_TIMEOUT);
+    let found = device.ublk()?;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let queue = loop {
         match blocking(move || found.begin_recovery().and_then(|()| UblkQueue::open(found))).await {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
@@ -106,7 +107,8 @@ pub(super) async fn recover(node: &Node, server: &Server, device: &KernelDevice)
 
 /// Gives the queue to its thread, and waits until that fetches from it.
 async fn serve(node: &Node, server: &Server, device: &KernelDevice, queue: UblkQueue) -> io::Result<Connection> {
-    let ((on_ready, ready), (on_closed, closed)) = (oneshot::channel(), mpsc::unbounded_channel());
+    let (on_ready, ready) = oneshot::channel();
+    let (on_closed, closed) = mpsc::unbounded_channel();
     let on_disconnected = on_closed.clone();
     let attachment = UblkAttachment {
         token: device.token,
@@ -138,7 +140,8 @@ fn start_client(
     attachment: UblkAttachment,
     on_disconnected: mpsc::UnboundedSender<String>,
 ) -> io::Result<QueueThread> {
-    let (served, (must_fail, decision)) = (socket.try_clone()?, std::sync::mpsc::channel());
+    let served = socket.try_clone()?;
+    let (must_fail, decision) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("ublk-client".into()).spawn(move || {
         // Writeback of the device waits for this thread. The flag needs a capability that a container may lack.
         let _ = set_io_flusher(true);

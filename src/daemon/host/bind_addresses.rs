@@ -66,7 +66,8 @@ mod tests {
         }";
         let files = MemoryFiles::single("t.res", text);
         let config = Config::load("t.res", &files).unwrap_or_else(|e| panic!("{e:?}"));
-        let (mut resource, local) = (config.resolve("data", "alpha").unwrap(), [192, 168, 0, 1].into());
+        let mut resource = config.resolve("data", "alpha").unwrap();
+        let local = [192, 168, 0, 1].into();
         BindAddresses([([10, 0, 0, 1].into(), local)].into()).apply(&mut resource);
         assert_eq!(connections(&resource).unwrap()[0].mine.ip(), local);
         assert!(peer_settings(&resource, &resource.peers[0]).unwrap().address_is_lower);

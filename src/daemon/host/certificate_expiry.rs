@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn near_expiry_and_failed_reload_are_warnings() {
-        let (dir, expiries) = (tempfile::tempdir().unwrap(), Expiries::default());
+        let dir = tempfile::tempdir().unwrap();
+        let expiries = Expiries::default();
         let facts = |now_s| expiries.warnings("a", now_s).into_iter().map(|it| it.fact).collect::<String>();
         fs::write(dir.path().join(CERTIFICATE), certificate(2030)).unwrap();
         expiries.record("nbd", Some(dir.path()), false);
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn chain_expires_with_its_first_certificate_until_it_is_loaded_again() {
-        let (dir, expiries) = (tempfile::tempdir().unwrap(), Expiries::default());
+        let dir = tempfile::tempdir().unwrap();
+        let expiries = Expiries::default();
         let times = || expiries.all().iter().map(|it| it.at).collect::<Vec<_>>();
         fs::write(dir.path().join(CERTIFICATE), certificate(2040) + &certificate(2030)).unwrap();
         fs::write(dir.path().join(AUTHORITIES), certificate(2030)).unwrap();

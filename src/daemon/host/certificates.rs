@@ -74,7 +74,8 @@ impl Certificates {
         let nbd = arguments.nbd_tls_certificates.as_ref().map(|_| closed());
         let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
         let (link, link_verifier) = link.unzip();
-        let (nbd, link) = (nbd.map(watch::Sender::new), link.map(watch::Sender::new));
+        let nbd = nbd.map(watch::Sender::new);
+        let link = link.map(watch::Sender::new);
         let certificates = Self { nbd, link, link_verifier, ..Self::default() };
         certificates.expiries.record("link", arguments.link_tls_certificates.as_deref(), true);
         Ok(certificates)
@@ -100,7 +101,8 @@ impl Certificates {
 
     /// Returns the TLS settings for a resource's NBD clients, if TLS is configured.
     pub(crate) fn nbd(&self, arguments: &Arguments) -> Option<NbdTls> {
-        let (is_required, allowed) = (arguments.nbd_tls != Some(TlsMode::On), arguments.nbd_allow.clone().into());
+        let is_required = arguments.nbd_tls != Some(TlsMode::On);
+        let allowed = arguments.nbd_allow.clone().into();
         Some(NbdTls { config: self.nbd.as_ref()?.subscribe(), is_required, allowed })
     }
 
@@ -145,7 +147,8 @@ pub(crate) fn read_for_http(dir: &Path) -> Result<Arc<ServerConfig>, Certificate
 /// Loads the replication link's TLS configuration. A node presents the same certificate as client and as server.
 fn read_for_link(dir: &Path) -> Result<(LinkTls, Arc<dyn ClientCertVerifier>), CertificateError> {
     let ServerTls { config: server, verifier: peer_verifier } = read(dir, TlsMode::VerifyPeer)?;
-    let (provider, (roots, lists)) = (server.crypto_provider(), authorities(dir)?);
+    let provider = server.crypto_provider();
+    let (roots, lists) = authorities(dir)?;
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(lists).build();
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
@@ -203,7 +206,8 @@ fn read(dir: &Path, mode: TlsMode) -> Result<ServerTls, CertificateError> {
 }
 
 fn identity(dir: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let (chain, key) = (dir.join(CERTIFICATE), dir.join("server-key.pem"));
+    let chain = dir.join(CERTIFICATE);
+    let key = dir.join("server-key.pem");
     let secret = shimai_client::pem::private_key(&key).map_err(file_error(&key))?;
     CertifiedKey::from_der(sections(&chain)?, secret, provider).map(Arc::new).map_err(file_error(&chain))
 }
@@ -219,7 +223,8 @@ fn verifier(dir: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientC
 fn authorities(
     dir: &Path,
 ) -> Result<(Arc<RootCertStore>, Vec<CertificateRevocationListDer<'static>>), CertificateError> {
-    let (authorities, revoked) = (dir.join(AUTHORITIES), dir.join(REVOKED));
+    let authorities = dir.join(AUTHORITIES);
+    let revoked = dir.join(REVOKED);
     let mut roots = RootCertStore::empty();
     sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(file_error(&authorities))?;
     // Treat a dangling symlink as a missing revocation list, which is an error, and not as having no list.

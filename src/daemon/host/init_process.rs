@@ -13,7 +13,8 @@ use nix::unistd::Pid;
 pub(crate) fn run() -> std::io::Result<ExitCode> {
     let signals = SigSet::from_iter([Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     signals.thread_block()?;
-    let (mut command, mut arguments) = (Command::new(std::env::current_exe()?), std::env::args_os());
+    let mut command = Command::new(std::env::current_exe()?);
+    let mut arguments = std::env::args_os();
     command.arg0(arguments.next().unwrap_or_default()).args(arguments);
     let daemon = Pid::from_raw(command.spawn()?.id().cast_signed());
     loop {

@@ -56,7 +56,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for J
             Level::INFO => 6,
             _ => 7,
         };
-        let (mut message, mut fields) = (String::new(), String::new());
+        let mut message = String::new();
+        let mut fields = String::new();
         event.record(&mut |field: &Field, value: &dyn Debug| {
             // A newline in a value would begin another field.
             let value = for_log(&format!("{value:?}"));

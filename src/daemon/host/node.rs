@@ -106,7 +106,8 @@ impl Node {
 
     /// Returns the names of the resources configured for this node, in file order. Fails if there are none.
     pub(crate) fn configured(&self, config: &Config) -> Result<Vec<String>, RequestError> {
-        let (mut ours, mut others) = (Vec::new(), BTreeSet::new());
+        let mut ours = Vec::new();
+        let mut others = BTreeSet::new();
         for resource in config.resources() {
             match config.resolve(&resource.name, &self.name) {
                 Err(ResolveError::NotForThisNode { hosts, .. }) => others.extend(hosts),
@@ -118,7 +119,8 @@ impl Node {
         if !ours.is_empty() {
             return Ok(ours);
         }
-        let (node, file) = (&self.name, config.main_file());
+        let node = &self.name;
+        let file = config.main_file();
         let others: Vec<String> = others.into_iter().collect();
         Err(RequestError::Unknown {
             message: match &others[..] {

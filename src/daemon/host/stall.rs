@@ -53,7 +53,8 @@ mod tests {
             (Activity::Runnable, 30, None),
             (Activity::Uninterruptible, 10, None),
         ] {
-            let (mut stall, step) = (Stall::default(), Duration::from_millis(milliseconds_per_sample));
+            let mut stall = Stall::default();
+            let step = Duration::from_millis(milliseconds_per_sample);
             let found = (1..1000).find(|number| stall.record(ThreadState { activity, cpu_time: step * *number }));
             assert_eq!(found, expected, "{activity:?}, {step:?}");
         }

@@ -255,7 +255,9 @@ async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) ->
     };
     let (mut superseded, mut failure, mut state) = manager.upgrade().map(receivers)?;
     let mut last_logged = state.current().timeline.last();
-    let (mut recorded, mut next_check, mut has_warned) = (Vec::new(), tokio::time::Instant::now(), false);
+    let mut recorded = Vec::new();
+    let mut next_check = tokio::time::Instant::now();
+    let mut has_warned = false;
     loop {
         let latest = state.current_and_update();
         for it in latest.timeline.after(std::mem::replace(&mut last_logged, latest.timeline.last())) {

@@ -184,8 +184,8 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     node.resync_hook.get_or_init(|| crate::storage::snapshots::resync_hook(node));
     node.copy_manager.set(&manager);
     // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
-    let (runtime, orders) =
-        (tokio::runtime::Handle::current(), manager_bridge::run(Arc::clone(node), orders, event_sender));
+    let runtime = tokio::runtime::Handle::current();
+    let orders = manager_bridge::run(Arc::clone(node), orders, event_sender);
     let thread = std::thread::Builder::new().name("volume-orders".to_owned()).spawn(move || runtime.block_on(orders));
     if let Err(source) = thread {
         manager.stop().await;

@@ -30,7 +30,8 @@ use crate::storage::volumes;
 
 /// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
 fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
-    let (catalog, name) = (&state.catalog, &resource.name);
+    let catalog = &state.catalog;
+    let name = &resource.name;
     let Some(path) = resource.volumes.first().and_then(|volume| volume.disk.as_ref()) else { return Ok(()) };
     let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
     let saved = snapshots.filter_map(|it| it.parts.get(node).map(|part| &part.disk).or_else(|| it.missing.get(node)));
@@ -52,7 +53,8 @@ fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) 
 /// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
 /// confirms are off.
 pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, RequestError> {
-    let (config, out) = (node.config_for(resource)?, ReplySink::discarding());
+    let config = node.config_for(resource)?;
+    let out = ReplySink::discarding();
     let resolved = node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
     let empty = match manager {

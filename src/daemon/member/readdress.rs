@@ -34,14 +34,17 @@ pub(crate) async fn readdress(
     new: NewAddresses,
     bind: &BindAddresses,
 ) -> Result<(String, bool), RequestError> {
-    let (dir, name, manager) = (directory(node), node.name(), node.manager.read().await.clone());
+    let dir = directory(node);
+    let name = node.name();
+    let manager = node.manager.read().await.clone();
     // A member with a damaged log needs the addresses in order to rejoin.
     let state = match &manager {
         Some(manager) => Some(manager.consensus().latest()),
         None => StoppedMember::open(&dir).ok().map(|member| Arc::new(member.state().clone())),
     };
     if let Some(state) = state.as_ref().filter(|state| state.members.contains_key(name)) {
-        let (members, now) = (manager.as_ref().map(|it| it.consensus().members()).unwrap_or_default(), clock::now());
+        let members = manager.as_ref().map(|it| it.consensus().members()).unwrap_or_default();
+        let now = clock::now();
         let last_contact = |member: &str| members.get(member).and_then(|it| it.last_contact);
         check_members(state, &new, |it| it == name || last_contact(it).is_some_and(|at| now.since(at) < SILENT_AFTER))?;
     }
@@ -57,7 +60,8 @@ pub(crate) async fn readdress(
         edit_member_file(node, |file| file.move_to(own, bind))?;
     }
     if let Some(manager) = manager {
-        let (consensus, new) = (manager.consensus().clone(), new.clone());
+        let consensus = manager.consensus().clone();
+        let new = new.clone();
         let used = spawn_blocking(move || consensus.use_addresses(new, local)).await;
         used.map_err(|_| RequestError::Interrupted)?.map_err(|error| cluster_error(error.to_string()))?;
         spawn(move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));

@@ -42,7 +42,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Describes what a rebuild on this node would keep.
 pub(crate) async fn preview(node: &Node) -> Result<String, RequestError> {
     let state = local_state(node).await?;
-    let (name, last) = (&state.name, state.timeline.after(0).next_back().map_or(0, |event| event.at.0));
+    let name = &state.name;
+    let last = state.timeline.after(0).next_back().map_or(0, |event| event.at.0);
     let mut lines = vec![format!("the last event in this node's log is from {}", date(last))];
     lines.extend(findings(&state, &inspect(node, &state).await));
     lines.push(format!("nothing was changed; to continue, run `shimai cluster rebuild --confirm {name}`"));
@@ -56,7 +57,8 @@ pub(crate) async fn rebuild(
     addresses: Vec<SocketAddr>,
     bind: BindAddresses,
 ) -> Result<String, RequestError> {
-    let (state, file) = (local_state(node).await?, MemberFile::read(node)?);
+    let state = local_state(node).await?;
+    let file = MemberFile::read(node)?;
     if state.name != name {
         return Err(cluster_error(format!("this node belongs to cluster {:?}, not {name:?}", state.name)));
     }

@@ -200,7 +200,8 @@ async fn check_program(program: &Path) -> Result<(), Obstacle> {
 
 /// The next daemon brings a resource up as its configuration file says, so nothing may differ from that on purpose.
 async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), Obstacle> {
-    let (name, status) = (running.name(), running.status().await?);
+    let name = running.name();
+    let status = running.status().await?;
     let is_standalone = status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone);
     if is_standalone || !operate::to_attach(running, &status).is_empty() {
         return Err(Obstacle::Altered);

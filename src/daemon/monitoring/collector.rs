@@ -215,7 +215,10 @@ mod tests {
     #[test]
     fn timeline_for_http_hides_option_values() {
         let shown = |detail: &str| {
-            let (at, kind, node, services) = (Timestamp(0), EventKind::Configured, "root".into(), Vec::new());
+            let at = Timestamp(0);
+            let kind = EventKind::Configured;
+            let node = "root".into();
+            let services = Vec::new();
             let event = TimelineEvent { number: 1, cause: None, at, kind, node, services, detail: detail.into() };
             format_event(&without_values(&event))
         };

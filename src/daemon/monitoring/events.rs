@@ -94,7 +94,8 @@ fn handler_lines(
     only: Option<&str>,
     before: &[ResourceStatus],
 ) -> [Vec<EventLine>; 2] {
-    let (mut known, mut others) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut others = Vec::new();
     loop {
         match calls.try_recv() {
             Ok(call) if only.is_some_and(|only| only != call.resource) => {}
@@ -121,7 +122,8 @@ async fn send_lines(lines: Vec<EventLine>, request: &Request, out: &ReplySink) {
 /// Formats the timestamp that prefixes an event line: `2026-09-29T14:15:11.400926+00:00`.
 fn timestamp(since_1970: Duration) -> String {
     let then = OffsetDateTime::UNIX_EPOCH + since_1970;
-    let ((year, month, day), (hour, minute, second, micros)) = (then.to_calendar_date(), then.to_hms_micro());
+    let (year, month, day) = then.to_calendar_date();
+    let (hour, minute, second, micros) = then.to_hms_micro();
     let month = u8::from(month);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}+00:00")
 }
@@ -152,7 +154,8 @@ mod tests {
         let handler_lines = |calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: &[ResourceStatus]| {
             handler_lines(calls, only, before).map(|lines| Vec::from_iter(lines.iter().map(EventLine::to_string)))
         };
-        let (mut all, mut one) = (sender.subscribe(), sender.subscribe());
+        let mut all = sender.subscribe();
+        let mut one = sender.subscribe();
         ["new", "old"].into_iter().for_each(call);
         assert_eq!(handler_lines(&mut all, None, &before), [vec![line("old")], vec![line("new")]]);
         assert_eq!(handler_lines(&mut one, Some("new"), &before), [vec![], vec![line("new")]]);

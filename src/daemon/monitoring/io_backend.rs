@@ -14,7 +14,8 @@ pub(crate) async fn describe(node: &Node) -> Response {
         Some(manager) => !manager.consensus().has_quorum().current(),
         None => crate::host::membership::is_member(node),
     };
-    let (version, warnings) = (env!("CARGO_PKG_VERSION").to_owned(), crate::resources::open_ports::warnings(node));
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    let warnings = crate::resources::open_ports::warnings(node);
     let mut info = DaemonInfo { version, lacks_quorum, warnings, ..DaemonInfo::default() };
     for name in node.names() {
         let Some(running) = node.find(&name) else { continue };

@@ -34,7 +34,8 @@ impl Rotation {
 
 /// A view that has only the resources whose threads do not respond.
 pub(crate) async fn view(node: &Node) -> NodeView {
-    let (all, mut view) = (node.all_running(), NodeView::default());
+    let all = node.all_running();
+    let mut view = NodeView::default();
     let due = node.liveness.advance(Instant::now(), all.len()).into_iter().map(|position| &all[position]);
     // More messages would fill the mailbox of a hung thread.
     let replies: Vec<_> = due.filter(|it| !is_silent(it)).map(|it| (it, it.detailed_status())).collect();
@@ -56,7 +57,8 @@ mod tests {
 
     #[test]
     fn checks_ask_every_thread_in_turn_at_a_limited_rate() {
-        let (rotation, start) = (Rotation::default(), Instant::now());
+        let rotation = Rotation::default();
+        let start = Instant::now();
         let ask = |round: u32, count| rotation.advance(start + REPORT_CACHE_TIME * round, count);
         assert_eq!(ask(0, 10), [0, 1, 2, 3, 4, 5, 6, 7]);
         assert!(ask(0, 10).is_empty());

@@ -74,7 +74,8 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     let Some(state) = manager.current_state().filter(|state| state.catalog.uses_pools()) else { return Vec::new() };
     let catalog = &state.catalog;
     let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
-    let (mut found, mut asked) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut asked = BTreeMap::new();
     for (host, _) in state.members.iter().filter(|(host, _)| catalog::is_online(&state, host)) {
         let own = catalog::volumes_of(&state, host).into_iter().filter(|volume| is_selected(volume));
         asked.insert(host.clone(), own.collect());
@@ -156,7 +157,9 @@ pub(crate) async fn measure_pools(manager: &Arc<Manager>, pools: Vec<PoolView>, 
 pub(crate) async fn add_unlisted_disks(manager: &Arc<Manager>, pools: &mut [PoolView]) {
     let mut calls = JoinSet::new();
     for (index, pool) in pools.iter().enumerate().filter(|(_, pool)| pool.usage.is_some()) {
-        let (manager, node, name) = (Arc::clone(manager), pool.node.clone(), pool.name.clone());
+        let manager = Arc::clone(manager);
+        let node = pool.node.clone();
+        let name = pool.name.clone();
         calls.spawn(boxed(async move { (index, pools::unlisted::ask(&manager, &node, &name, LIST_TIMEOUT).await) }));
     }
     for (index, reply) in calls.join_all().await {

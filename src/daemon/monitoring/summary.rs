@@ -54,7 +54,8 @@ pub(crate) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
     }
     // The cluster's warnings cover its own volumes, and are the same on all members.
     view.findings.retain(|it| !managed.contains(&it.subject) && !deleted.contains(&it.subject));
-    let (mut summary, ages) = (summary::of(&view.with_warnings(warnings), Some(&managed)), backup_ages(node));
+    let mut summary = summary::of(&view.with_warnings(warnings), Some(&managed));
+    let ages = backup_ages(node);
     summary.volumes.iter_mut().for_each(|volume| volume.backup_age_seconds = ages.get(&volume.name).copied());
     summary.events = events(&state);
     summary
@@ -89,7 +90,8 @@ fn events(state: &ClusterState) -> Vec<EventView> {
 
 /// The seconds since the last good backup, by volume.
 pub(crate) fn backup_ages(node: &Node) -> BTreeMap<String, u64> {
-    let (state, now) = (node.try_manager().map(|manager| manager.consensus().latest()), clock::time_of_day().as_secs());
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    let now = clock::time_of_day().as_secs();
     let volumes = state.iter().flat_map(|state| &state.catalog.volumes);
     volumes.filter_map(|(name, it)| Some((name.clone(), now.saturating_sub(last_good_backup(it)?.0)))).collect()
 }

@@ -43,7 +43,9 @@ pub(crate) async fn ask(
     let mut calls = JoinSet::new();
     for (node, volumes) in volumes_by_node {
         for batch in volumes.chunks(BATCH_MAX) {
-            let (manager, node, batch) = (Arc::clone(manager), node.clone(), batch.to_vec());
+            let manager = Arc::clone(manager);
+            let node = node.clone();
+            let batch = batch.to_vec();
             calls.spawn(boxed(async move { (ask_node(&manager, &node, batch).await, node) }));
         }
     }

@@ -123,7 +123,8 @@ pub(crate) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize>
 fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Option<Refusal> {
     let attached = attached(status, wanted);
     let (now, wanted_volume) = attached.iter().find_map(|&index| {
-        let (now, wanted) = (now.volumes.get(index)?, &wanted.volumes[index]);
+        let now = now.volumes.get(index)?;
+        let wanted = &wanted.volumes[index];
         (now.number == wanted.number && now.options.size_sectors != wanted.options.size_sectors)
             .then_some((now, wanted))
     })?;
@@ -131,8 +132,10 @@ fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resourc
         0 => "not set".to_owned(),
         sectors => format!("{sectors} sectors"),
     };
-    let (before, after) = (size(now.options.size_sectors), size(wanted_volume.options.size_sectors));
-    let (name, number) = (&wanted.name, now.number);
+    let before = size(now.options.size_sectors);
+    let after = size(wanted_volume.options.size_sectors);
+    let name = &wanted.name;
+    let number = now.number;
     let message = format!(
         "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
          configuration has {after}); nothing was changed"
@@ -221,7 +224,8 @@ fn streams(resource: &Resource) -> Vec<(StreamOptions, Option<bool>)> {
 /// Handles the `adjust` verb for one resource or for all.
 pub(crate) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let config = Arc::new(node.config_of_request(request, request.resource.as_deref())?);
-    let (names, volume) = (names(node, &config, request)?, request.volume);
+    let names = names(node, &config, request)?;
+    let volume = request.volume;
     let trial = request.options.trial_seconds.map(|seconds| Duration::from_secs(seconds.into()));
     operate::for_each_locked(node, request, names, out, move |node, name, out| {
         let config = Arc::clone(&config);
@@ -394,7 +398,8 @@ fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Re
 /// Refuses a restart if a wanted disk has no readable metadata, because it could not be attached afterwards.
 async fn refuse_unusable_disks(node: &Node, wanted: &Resource) -> Result<(), RequestError> {
     for volume in wanted.volumes.iter().filter(|volume| volume.disk.is_some()) {
-        let (name, number) = (&wanted.name, volume.number);
+        let name = &wanted.name;
+        let number = volume.number;
         let read_result = tokio::time::timeout(DISK_READ_TIMEOUT, generation_ids::read(volume)).await;
         let (code, message, is_missing) = match read_result {
             Ok(Ok(_)) => continue,
@@ -501,7 +506,8 @@ mod tests {
 
     #[track_caller]
     fn case(wanted: &Resource, connection: &str, disk: DiskState, expected: &[&str]) {
-        let (now, status) = (resource("", "", 7788), status(connection, disk));
+        let now = resource("", "", 7788);
+        let status = status(connection, disk);
         let steps = plan(Some((&now, &status)), wanted);
         let shown: Vec<String> = steps.iter().map(|step| StepDisplay(step, wanted).to_string()).collect();
         assert_eq!(shown, expected);
@@ -538,7 +544,8 @@ mod tests {
 
     #[test]
     fn size_change_is_refused_while_attached() {
-        let (now, wanted) = (resource("", "", 7788), resource("", "size 8M;", 7788));
+        let now = resource("", "", 7788);
+        let wanted = resource("", "size 8M;", 7788);
         let refusal = size_change_refusal(&now, &status("Connected", DiskState::UpToDate), &wanted).unwrap();
         let expected_message = "the size of data/0 cannot change while its disk is attached (it is not set, the configuration has \
              16384 sectors); nothing was changed";

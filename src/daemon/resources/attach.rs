@@ -56,7 +56,9 @@ pub(crate) async fn wait_for_handshake(running: &RunningResource, volume: usize)
 /// The refusal for a disk that has no metadata at its end, if the metadata is found where the disk once ended.
 pub(crate) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
     let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
-    let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
+    let path = PathBuf::from(&disk);
+    let directory = state_dir.to_owned();
+    let minor = volume.minor;
     let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
     let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
     let next = format!("check-resize {resource}/{}", volume.number);

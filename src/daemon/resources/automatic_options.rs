@@ -17,8 +17,8 @@ const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-targe
 /// Gives a running resource the automatic options of `config`, which includes the operator's overrides.
 pub(crate) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
     let name = running.name();
-    let (config, is_in_catalog) =
-        (defining_config(node, config, name)?, volume_files::definition_path(node, name).is_some());
+    let config = defining_config(node, config, name)?;
+    let is_in_catalog = volume_files::definition_path(node, name).is_some();
     running.set_automatic_options(choose(&config, name, node.has_grants(name) == Some(true), is_in_catalog))
 }
 

@@ -59,8 +59,8 @@ pub(crate) async fn create(
 
 /// What distinguishes a running resource from others of the same name.
 pub(crate) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, RequestError> {
-    let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
-    identity.is_multi_copy = Some(resource.is_multi_copy());
+    let resource = node.require(name)?.resource();
+    let mut identity = DataIdentity { is_multi_copy: Some(resource.is_multi_copy()), ..DataIdentity::default() };
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
         identity.cluster = Some(state.name.clone());
         let volume = state.catalog.volumes.get(name).filter(|volume| volume.host(node.name()).is_some());

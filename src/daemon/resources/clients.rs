@@ -116,7 +116,8 @@ pub(crate) async fn keep_records(node: Weak<Node>, manager: Weak<Manager>) -> Op
     let mut states = manager.upgrade()?.consensus().state();
     let mut changed = node.upgrade()?.clients.changed.subscribe();
     loop {
-        let (node, manager) = (node.upgrade()?, manager.upgrade()?);
+        let node = node.upgrade()?;
+        let manager = manager.upgrade()?;
         let result = record(&node, &manager).await;
         drop((node, manager));
         if let Err(error) = result {
@@ -199,7 +200,8 @@ struct Report {
 impl Report {
     /// Returns `None` if the resource has no client to record.
     fn of(name: &str, registry: &Arc<ClientRegistry>) -> Option<Self> {
-        let (contents_id, changes) = (registry.rules().contents_id, registry.changes());
+        let contents_id = registry.rules().contents_id;
+        let changes = registry.changes();
         let connected: Vec<_> = registry.connected().into_iter().filter(ClientIdentity::is_recorded).collect();
         // In this order, a session that has ended is not among the open ones.
         let ends = registry.session_ends();
@@ -225,7 +227,8 @@ impl Report {
         let changes: Vec<_> = self.changes.iter().map(|it| (record_of(node, &it.client), it.has_left)).collect();
         // A former Primary may not have noticed yet that its clients have moved.
         let is_holder = catalog::holder(state, &self.name) == Some(node.name());
-        let (mut updated, open) = (volume.clone(), Vec::from_iter(self.sessions.iter().map(|it| it.record.id)));
+        let mut updated = volume.clone();
+        let open = Vec::from_iter(self.sessions.iter().map(|it| it.record.id));
         self.ends.iter().for_each(|end| catalog::end_session(&mut updated, end.session, end.has_written, &open));
         for session in self.sessions.iter().filter(|_| is_holder) {
             catalog::make_room(&mut updated, session, &open);

@@ -51,7 +51,8 @@ pub(crate) async fn perform(
         }
         None => node.all()?,
     };
-    let (mut errors, mut listed) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut listed = Vec::new();
     for name in names {
         let work = async {
             let running = node.require(&name)?;
@@ -86,7 +87,9 @@ pub(crate) async fn perform(
 async fn mention_bad_blocks(running: &RunningResource, out: &ReplySink) {
     let Ok(resource) = running.detailed_status().await else { return };
     for status in resource.checksums().filter(|status| status.bad_blocks > 0) {
-        let (name, number, amount) = (running.name(), status.volume, size(status.bad_blocks * 4096));
+        let name = running.name();
+        let number = status.volume;
+        let amount = size(status.bad_blocks * 4096);
         out.send(Response::Text(format!(
             "{name}/{number}: {amount} are damaged, and no connected copy can heal them. A snapshot or a backup may \
              have the data; repair --from NODE accepts what that node has."
@@ -132,7 +135,8 @@ async fn with_progress(
             return result;
         }
         let status = running.status().await?;
-        let (name, number) = (&status.name, status.volumes[volume].number);
+        let name = &status.name;
+        let number = status.volumes[volume].number;
         let Some(link) = status.peers.first().and_then(|peer| peer.volume(number)) else { continue };
         let message = match request {
             DifferenceRequest::WaitForVerify => format!("verify of {name}/{number}"),
@@ -151,7 +155,8 @@ async fn with_progress(
 
 async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let status = running.status().await?;
-    let (name, own) = (&status.name, status.node_name.as_str());
+    let name = &status.name;
+    let own = status.node_name.as_str();
     let peer =
         status.peers.first().ok_or_else(|| RequestError::Refused(StateRefusal::NoNetConfig.into()))?.name.as_str();
     let Some(source) = request.options.keep.as_deref() else {
@@ -164,10 +169,12 @@ async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -
             message: format!("{source} is not a node of {name}; --from takes {own} or {peer}"),
         });
     }
-    let (from_peer, keeps_undo) = (source != own, !request.options.no_undo);
+    let from_peer = source != own;
+    let keeps_undo = !request.options.no_undo;
     let target = if from_peer { own } else { peer };
     let before = running.differences(0).await?;
-    let (mut result, mut has_copied) = (Ok(()), false);
+    let mut result = Ok(());
+    let mut has_copied = false;
     for volume in running.volumes(request.volume)? {
         let repaired = with_progress(running, volume, DifferenceRequest::Repair { from_peer, keeps_undo }, out).await;
         if repaired.is_ok() {
@@ -195,7 +202,8 @@ async fn list(
     listed: &mut Vec<serde_json::Value>,
 ) -> Result<(), RequestError> {
     let status = running.status().await?;
-    let (name, own) = (&status.name, status.node_name.as_str());
+    let name = &status.name;
+    let own = status.node_name.as_str();
     let peer = status.peers.first().map_or("", |peer| peer.name.as_str());
     for volume in running.volumes(request.volume)? {
         // The marks can be listed without the contents: during a verify, or with a peer that cannot send them.
@@ -259,7 +267,9 @@ pub(super) fn ranges_text(differences: &Differences, pair: Option<(&str, &str)>)
         unlisted = unlisted.saturating_sub(bytes.next_multiple_of(4096));
         let _ = write!(text, "\n  {} +{bytes} ({})", range.start, size(bytes));
         let Some(sample) = sample_at(differences, range.start) else { continue };
-        let (differing, compared, offset) = (sample.differing_bytes, sample.compared.end - range.start, sample.offset);
+        let differing = sample.differing_bytes;
+        let compared = sample.compared.end - range.start;
+        let offset = sample.offset;
         let _ = write!(text, "\n    {differing} of {compared} compared bytes differ; contents at offset {offset}:");
         let versions = match pair {
             Some((own, peer)) => vec![(own, &sample.local), (peer, &sample.peer)],
@@ -311,7 +321,10 @@ pub(crate) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
     for status in statuses {
         for peer in &status.peers {
             for link in peer.volumes.iter().filter(|link| status.differing_kib(link) > 0) {
-                let (name, number, kib, other) = (&status.name, link.number, link.out_of_sync_kib, &peer.name);
+                let name = &status.name;
+                let number = link.number;
+                let kib = link.out_of_sync_kib;
+                let other = &peer.name;
                 lines.push(format!(
                     "{name}/{number}: warning: {kib} KiB differ from the copy on {other}; see shimai differences {name}"
                 ));

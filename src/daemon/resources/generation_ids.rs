@@ -56,7 +56,8 @@ pub(crate) async fn show(node: &Node, request: &Request, out: &ReplySink) -> Res
 /// responds.
 pub(crate) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
     let paths = backing_paths(volume).ok_or(ReadError::NoDisk)?;
-    let (path, placement) = (paths.metadata.unwrap_or(paths.data), placement(&volume.meta));
+    let path = paths.metadata.unwrap_or(paths.data);
+    let placement = placement(&volume.meta);
     let joined = spawn_blocking(move || read_superblock(path, placement)).await;
     joined.unwrap_or(Err(ReadError::Interrupted))
 }

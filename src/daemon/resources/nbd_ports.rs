@@ -133,7 +133,8 @@ async fn update(
     table.reserve(config.into_iter().flat_map(Config::resources).map(|resource| resource.name.as_str()));
     change(&mut table);
     if table != before {
-        let (target, text) = (path.clone(), serde_json::to_vec_pretty(&table).expect("the keys are text"));
+        let target = path.clone();
+        let text = serde_json::to_vec_pretty(&table).expect("the keys are text");
         let written = spawn_blocking(move || files::replace(&target, &text)).await;
         written.map_err(|_| RequestError::Interrupted)?.map_err(failed)?;
         node.nbd_ports.changed.send_replace(());

@@ -40,6 +40,7 @@ fn bind_and_serve(node: &Arc<Node>) -> anyhow::Result<()> {
 }
 
 fn serve(node: &Arc<Node>, port: SharedPort) {
-    let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(node));
+    let tls = node.certificates.nbd(node.arguments());
+    let node = Arc::clone(node);
     spawn(port.serve(tls, Arc::new(move |_| node.export_sources())));
 }

@@ -48,10 +48,13 @@ impl VolumePaths {
 
 /// Keeps the paths of the volumes current, until the manager ends.
 pub(crate) async fn keep_current(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> {
-    let (mut listening, mut bind) = (None, BindAddresses::default());
+    let mut listening = None;
+    let mut bind = BindAddresses::default();
     loop {
-        let (node, manager) = (node.upgrade()?, manager.upgrade()?);
-        let (mut states, mut measured) = (manager.consensus().state(), manager.consensus().measured_paths());
+        let node = node.upgrade()?;
+        let manager = manager.upgrade()?;
+        let mut states = manager.consensus().state();
+        let mut measured = manager.consensus().measured_paths();
         let state = states.current_and_update();
         let own = addresses(&state, node.name());
         if listening.replace((own.clone(), manager.consensus().listening())) != listening {
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn both_nodes_rank_the_preferred_network_first_and_agree_on_the_rest() {
-        let (alpha, bravo) = ("10.0.0.1 10.1.0.1 fd00::1", "10.1.0.2 10.0.0.2 fd00::2");
+        let alpha = "10.0.0.1 10.1.0.1 fd00::1";
+        let bravo = "10.1.0.2 10.0.0.2 fd00::2";
         assert_eq!(paths(alpha, bravo, "", ""), ["10.0.0.1 10.0.0.2", "10.1.0.1 10.1.0.2", "fd00::1 fd00::2"]);
         assert_eq!(paths(bravo, alpha, "", ""), ["10.0.0.2 10.0.0.1", "10.1.0.2 10.1.0.1", "fd00::2 fd00::1"]);
         assert_eq!(paths(alpha, bravo, "10.9.0.0/16, 10.1.0.0/24", "")[0], "10.1.0.1 10.1.0.2");

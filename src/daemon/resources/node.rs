@@ -337,7 +337,8 @@ impl Node {
         nbd.extend(nbd_ports::listeners(self, &resource.name, nbd_port_offset.unwrap_or(0))?);
         let configuration = std::path::absolute(config.main_file()).unwrap_or_else(|_| config.main_file().into());
         let state_dir = Some(self.arguments().state_dir.clone());
-        let (direct, resync_order) = (!self.arguments().buffered, self.resync_order.clone());
+        let direct = !self.arguments().buffered;
+        let resync_order = self.resync_order.clone();
         let run_dir = &self.arguments().run_dir;
         let run_dir = std::path::absolute(run_dir).unwrap_or_else(|_| run_dir.clone());
         let node = self.name().to_owned();
@@ -383,7 +384,8 @@ impl Node {
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
         spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
-        let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
+        let run_dir = self.run_dir().to_owned();
+        let sizes = running.watch_sizes();
         super::multi_copy::forward_views(self, &running, sizes.clone());
         spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running.lock().insert(name, Arc::clone(&running));

@@ -21,7 +21,8 @@ pub(super) async fn verify(running: &RunningResource, request: &Request, out: &R
 }
 
 pub(super) async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-    let (name, own) = (running.name(), running.resource().me.name);
+    let name = running.name();
+    let own = running.resource().me.name;
     if request.options.keep.as_ref() != Some(&own) {
         let message = format!("{name} has no other copy; to accept its damaged blocks as they are, give --from {own}");
         return Err(RequestError::Unknown { message });
@@ -35,11 +36,13 @@ async fn run(
     work: DifferenceRequest,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let (resource, mut result) = (running.resource(), Ok(()));
+    let resource = running.resource();
+    let mut result = Ok(());
     for volume in running.volumes(request.volume)? {
         let done = running.request_difference(volume, work).await;
         if done.is_ok() {
-            let (name, number) = (&resource.name, resource.volumes[volume].number);
+            let name = &resource.name;
+            let number = resource.volumes[volume].number;
             out.send(Response::Text(format!("{name}/{number}: no block fails its checksum"))).await;
         }
         result = result.and(done);

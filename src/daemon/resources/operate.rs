@@ -127,9 +127,11 @@ pub(crate) async fn for_each_locked<F>(
 where
     F: Future<Output = Result<(), RequestError>> + Send + 'static,
 {
-    let (verb, shared_request) = (request.verb, Arc::new(request.clone()));
+    let verb = request.verb;
+    let shared_request = Arc::new(request.clone());
     let run_locked = move |node: Arc<Node>, name: String, out: Arc<ReplySink>| {
-        let (work, shared_request) = (work.clone(), Arc::clone(&shared_request));
+        let work = work.clone();
+        let shared_request = Arc::clone(&shared_request);
         async move {
             managed::refuse_manual_command(&node, &shared_request, &name).await?;
             let guard = node.resource_locks.acquire(&name, verb, &out).await;
@@ -242,7 +244,8 @@ async fn resize(
     request: &Request,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let (name, number) = (running.name(), number(running, volume));
+    let name = running.name();
+    let number = number(running, volume);
     if crate::host::volume_files::definition_path(node, name).is_some() {
         // The next start would apply the size in the cluster's log again, and could cut off data.
         let message = format!("{name} is a volume, so the cluster sets its size");
@@ -312,7 +315,8 @@ fn commands(request: &Request, volumes: &[usize]) -> Vec<Command> {
         Verb::Invalidate => each(&|volume| Command::Invalidate { volume }),
         Verb::InvalidateRemote => each(&|volume| Command::InvalidateRemote { volume }),
         Verb::Verify => {
-            let (start, stop) = (options.start_sector, options.stop_sector);
+            let start = options.start_sector;
+            let stop = options.stop_sector;
             each(&|volume| Command::Verify { volume, start, stop })
         }
         Verb::Outdate => each(&|volume| Command::Outdate { volume }),

@@ -176,7 +176,9 @@ impl Rollout {
         let limit =
             if phase == RolloutPhase::Apply { self.phase_request.trial_timeout + PHASE_TIMEOUT } else { PHASE_TIMEOUT };
         let send_phase = |node: &String| {
-            let (consensus, node, body) = (self.consensus.clone(), node.clone(), body.clone());
+            let consensus = self.consensus.clone();
+            let node = node.clone();
+            let body = body.clone();
             async move { consensus.call(&node, ROLLOUT, body, limit).await.map(|reply| (node, reply)) }
         };
         let replies = self.nodes.iter().map(send_phase).collect::<JoinSet<_>>().join_all().await;
@@ -269,7 +271,8 @@ impl Participant {
     }
 
     async fn run_phases(&mut self) -> Result<(), RequestError> {
-        let (node, out) = (Arc::clone(&self.node), ReplySink::discarding());
+        let node = Arc::clone(&self.node);
+        let out = ReplySink::discarding();
         let PhaseRequest { resource: name, trial_timeout, .. } = self.phase_request.clone();
         let config = node.config_for(&name)?;
         let adjust_plan = adjust::plan_and_report(&node, &config, &name, None, &out).await?;

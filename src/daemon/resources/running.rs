@@ -70,7 +70,8 @@ struct Configured {
 impl RunningResource {
     /// Starts the resource's thread.
     pub(crate) async fn start(spec: ResourceSpec, resource: Resource) -> Result<Self, RequestError> {
-        let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
+        let name = resource.name.clone();
+        let state_dir = spec.state_dir.clone();
         let rules = if spec.multi_copy.is_some() { Rules::MultiCopy } else { Rules::Pair };
         let spawned = spawn_blocking(move || ResourceHandle::spawn(spec)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;

@@ -55,7 +55,8 @@ pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &ReplySink
 /// Handles `split-brain-show`. With several resources, it shows those that reply and returns the errors of the others.
 async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let names = request.resource.clone().map_or_else(|| node.names(), |name| vec![name]);
-    let (mut reports, mut errors) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         match report(node, &name, request).await {
             Ok(report) => reports.push(report),
@@ -160,7 +161,8 @@ async fn resolve(
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let status = running.status().await?;
-    let (name, own) = (running.name(), node.name());
+    let name = running.name();
+    let own = node.name();
     let Some(keep) = request.options.keep.as_deref() else {
         return Err(RequestError::Unknown {
             message: "name the node whose writes to keep with --keep NODE".to_owned(),

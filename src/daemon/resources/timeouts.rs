@@ -44,7 +44,8 @@ pub(crate) async fn keep_current(node: Weak<Node>, manager: Weak<Manager>) -> Op
     let mut is_marked = None;
     loop {
         let is_set = states.current_and_update().timeouts().is_some();
-        let (node, manager) = (node.upgrade()?, manager.upgrade()?);
+        let node = node.upgrade()?;
+        let manager = manager.upgrade()?;
         node.timeout_extension.replace(&node, manager.lease_timing().extension());
         let is_long = manager.longest_lease_timing() == LeaseTiming::LONG;
         if is_set && is_marked != Some(is_long) {

@@ -70,7 +70,8 @@ impl<'a> TrialAdjust<'a> {
     }
 
     pub(crate) async fn wait_for_peers(&self, out: &ReplySink) -> Result<(), RequestError> {
-        let (name, peers_required) = (&self.previous.name, self.peers_required);
+        let name = &self.previous.name;
+        let peers_required = self.peers_required;
         let waited_for = format!("{peers_required} of the peers of {name} to be connected again");
         out.set_waiting_for(waited_for.clone());
         let have_reconnected = async {

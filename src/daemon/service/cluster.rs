@@ -347,7 +347,8 @@ async fn create_cluster(node: &Arc<Node>, name: &str, addresses: &[String], is_t
 /// Runs the initial commands that the configuration has no revision for yet, and returns whether there were any. The daemon
 /// may have died after it created the cluster.
 pub(super) async fn finish_creation(node: &Node) -> Result<bool, Error> {
-    let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
+    let manager = manager(node).await?;
+    let no_progress: Progress = Arc::new(|_| {});
     let done = manager.consensus().latest().revisions.len();
     for message in INITIAL_COMMANDS.iter().skip(done) {
         let words: Vec<String> = message.split(' ').map(str::to_owned).collect();

@@ -38,8 +38,9 @@ pub(super) async fn next_view(node: &Arc<Node>, after: Option<u64>, limit: Durat
             continue;
         };
         let consensus = manager.consensus();
-        let (mut states, mut quorum, mut leadership) =
-            (consensus.state(), consensus.has_quorum(), consensus.leadership());
+        let mut states = consensus.state();
+        let mut quorum = consensus.has_quorum();
+        let mut leadership = consensus.leadership();
         states.mark_unchanged();
         quorum.mark_unchanged();
         leadership.mark_unchanged();
@@ -82,7 +83,8 @@ async fn stored_view(node: &Arc<Node>) -> Option<ClusterView> {
     let node = Arc::clone(node);
     let read = move || {
         // Reading locks the store, which would make a command or a start of the manager fail.
-        let (_turn, manager) = (node.recovery.commands.try_lock().ok()?, node.manager.try_read().ok()?);
+        let _turn = node.recovery.commands.try_lock().ok()?;
+        let manager = node.manager.try_read().ok()?;
         let member = (manager.is_none() && is_member(&node)).then(|| StoppedMember::open(&directory(&node)))?.ok()?;
         Some(cluster_view::of(member.state(), &MemberFacts::default()))
     };

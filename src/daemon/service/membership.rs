@@ -21,7 +21,8 @@ pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membersh
     if let Membership::Remove(removal @ RemoveNode { dry_run: true, .. }) = &request {
         return review_removal(node, removal).await;
     }
-    let (node, caller) = (Arc::clone(node), caller.clone());
+    let node = Arc::clone(node);
+    let caller = caller.clone();
     let task = spawn(async move { change(&node, &caller, request).await });
     let result = task.await.unwrap_or_else(|_| Err(RequestError::Interrupted.into()));
     result.map(|changed| build!(Change { changed }))

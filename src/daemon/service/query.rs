@@ -47,7 +47,8 @@ pub(crate) async fn status(node: &Node, request: &Request, out: &ReplySink) -> R
     if let Some(cluster_status) = cluster_status {
         out.send(Response::Text(cluster_status + "\n")).await;
     }
-    let (mut statuses, mut errors) = (Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         let Some(running) = node.find(&name) else { continue };
         match running.status().await {
@@ -89,10 +90,13 @@ fn is_unconfigured(node: &Node) -> bool {
 
 /// Lines about the resources' block devices and backing stores, for the text that people read.
 async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u16>) -> Option<String> {
-    let (mut lines, devices) = (Vec::new(), crate::resources::local_devices::list(node).await);
+    let mut lines = Vec::new();
+    let devices = crate::resources::local_devices::list(node).await;
     for status @ ResourceStatus { name, .. } in statuses {
         for device in devices.iter().filter(|it| it.resource == *name && number.is_none_or(|only| only == it.volume)) {
-            let (volume, path, front_end) = (device.volume, device.path.display(), device.front_end);
+            let volume = device.volume;
+            let path = device.path.display();
+            let front_end = device.front_end;
             lines.push(format!("{name}/{volume}: block device {path} ({front_end})"));
         }
         let Some(running) = node.find(name) else { continue };

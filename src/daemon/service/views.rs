@@ -106,7 +106,8 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
 async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), Error> {
     let Some(after) = watch.after else { return Ok(()) };
     let manager = membership::manager(node).await?;
-    let (mut states, mut quorum) = (manager.consensus().state(), manager.consensus().has_quorum());
+    let mut states = manager.consensus().state();
+    let mut quorum = manager.consensus().has_quorum();
     drop(manager);
     let had_quorum = quorum.current();
     tokio::select! {
@@ -122,7 +123,8 @@ fn wait_limit(watch: &Watch) -> Duration {
 }
 
 async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, Error> {
-    let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
+    let id = query.id.0;
+    let mut states = membership::manager(node).await?.consensus().state();
     let _ =
         timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog.request(id).is_some()).await.is_ok() }).await;
     if states.current().catalog.request(id).is_none() {

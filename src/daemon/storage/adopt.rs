@@ -99,7 +99,8 @@ pub(crate) async fn inspect(
         return Err(Error::of(ErrorKind::Exists, format!("the volume {name} exists already"))
             .next(format!("volume show {name}")));
     }
-    let (set, mut hosts) = (catalog::copy_set(state, name), BTreeMap::<String, ExistingCopy>::new());
+    let set = catalog::copy_set(state, name);
+    let mut hosts = BTreeMap::<String, ExistingCopy>::new();
     for (node, _) in
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {

@@ -170,7 +170,8 @@ impl Task {
     }
 
     async fn attach(&self, state: &ClusterState, request: &mut Request) {
-        let (name, id) = (&self.name, request.id);
+        let name = &self.name;
+        let id = request.id;
         let Some(epoch) = catalog::attachable_epoch(state, name) else {
             if request.since.elapsed() >= PROMOTION_TIMEOUT {
                 self.end(id, Some("the node has not become the Primary in time")).await;

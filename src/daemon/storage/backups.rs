@@ -116,8 +116,8 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
     let mut command = Command::new(WORKER_PROGRAM);
     command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(environment(job));
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (mut lines, mut finished) =
-        (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Finished::default());
+    let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+    let mut finished = Finished::default();
     let mut is_complete = false;
     while let Some(line) = lines.next_line().await? {
         let response = match serde_json::from_str(&line)? {

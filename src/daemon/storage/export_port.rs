@@ -186,7 +186,8 @@ impl Listeners {
         if let Some((_, sender)) = self.tls.as_ref().filter(|(known, _)| *known == hosts) {
             return Ok(sender.subscribe());
         }
-        let (directory, names) = (membership::directory(node), Vec::from_iter(hosts.clone()));
+        let directory = membership::directory(node);
+        let names = Vec::from_iter(hosts.clone());
         let config = spawn_blocking(move || export_tls::server_config(&directory, names)).await??;
         let sender = self.tls.take().map_or_else(|| watch::Sender::new(Arc::clone(&config)), |(_, sender)| sender);
         sender.send_replace(config);
@@ -200,7 +201,8 @@ fn sources(node: Weak<Node>) -> Sources {
 
 /// The running volumes that are exported to a certificate. Other clients never reach the thread of a resource.
 fn exported_to(node: &Weak<Node>, certificate: Option<&CertificateDer<'static>>) -> Option<Vec<ExportSource>> {
-    let (node, fingerprint) = (node.upgrade()?, fingerprint(certificate?));
+    let node = node.upgrade()?;
+    let fingerprint = fingerprint(certificate?);
     let state = node.try_manager()?.consensus().latest();
     let volumes = state.catalog.volumes.iter().filter(|(_, volume)| {
         volume.host(node.name()).is_some() && volume.exports.values().any(|export| export.fingerprint == fingerprint)
@@ -242,7 +244,8 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 
 /// The health warning about a port that cannot be opened.
 pub(crate) fn warning(node: &Node) -> Option<Finding> {
-    let (problem, own) = (node.export_ports.problem.current()?, node.name());
+    let problem = node.export_ports.problem.current()?;
+    let own = node.name();
     let rule = "the clients of an export cannot connect while this node is Primary";
     Some(Code::Configuration.finding(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
 }

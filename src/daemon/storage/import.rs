@@ -110,11 +110,12 @@ fn is_replaced(catalog: &Catalog, disk: DiskId) -> bool {
 }
 
 fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, Error> {
-    let (only, former) =
-        (request.pool.as_deref(), request.disk.map(|id| DiskId(id.0)).filter(|id| is_replaced(catalog, *id)));
+    let only = request.pool.as_deref();
+    let former = request.disk.map(|id| DiskId(id.0)).filter(|id| is_replaced(catalog, *id));
     let all = catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]);
     let pools = only.map_or_else(|| all.filter(|it| catalog.has_pool_on(it, node.name())).collect(), |it| vec![it]);
-    let (mut found, mut records) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut records = BTreeMap::new();
     for pool in pools {
         let storage = PoolStorage::open(node.state_dir(), catalog, pool)?;
         for disk in storage.scan()? {
@@ -171,7 +172,8 @@ fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Res
 
 /// Activates the chosen disk, and reads its metadata.
 fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> Result<(), Error> {
-    let (path, pool) = (&disk.path, disk.pool.as_deref().unwrap_or_default());
+    let path = &disk.path;
+    let pool = disk.pool.as_deref().unwrap_or_default();
     let storage = PoolStorage::open(node.state_dir(), catalog, pool)?;
     if !storage.exists(disk)? {
         return Err(Error::new(format!(

@@ -20,7 +20,8 @@ pub(super) fn check(state: &ClusterState, node: &str, name: &str, size: u64, is_
 fn added_bytes(present: Option<&Volume>, size: u64, is_multi_copy: bool) -> u64 {
     let slots =
         |size, is_multi_copy| memory::bitmap_bytes(size, if is_multi_copy { MULTI_COPY_SLOTS.into() } else { 1 });
-    let (before, after) = (present.map_or(0, |it| slots(it.size, it.is_multi_copy)), slots(size, is_multi_copy));
+    let before = present.map_or(0, |it| slots(it.size, it.is_multi_copy));
+    let after = slots(size, is_multi_copy);
     if after > before { 2 * after - before } else { 0 }
 }
 

@@ -36,7 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(crate) async fn maintain(manager: Weak<Manager>) {
     // Only root can mount.
     let Some(running) = manager.upgrade().filter(|_| nix::unistd::geteuid().is_root()) else { return };
-    let (mut states, node) = (running.consensus().state(), running.consensus().node().to_owned());
+    let mut states = running.consensus().state();
+    let node = running.consensus().node().to_owned();
     drop(running);
     let mut mount_points = MountPoints { node, ..MountPoints::default() };
     loop {

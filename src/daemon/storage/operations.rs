@@ -24,10 +24,12 @@ pub(crate) async fn advance_operations(manager: Weak<Manager>, blocked: relocati
 
 async fn commit_due_changes(manager: &Weak<Manager>) {
     let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
-    let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
+    let mut states = consensus.state();
+    let mut leadership = consensus.leadership();
     drop(consensus);
     loop {
-        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().leader_term.is_some());
+        let state = states.current_and_update();
+        let is_leader = leadership.current_and_update().leader_term.is_some();
         let catalog = &state.catalog;
         let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
         if is_leader && catalog::needs_leader_pass(&state) || has_copy_changes {

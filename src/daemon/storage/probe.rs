@@ -261,7 +261,8 @@ pub(crate) struct FileSystemSupport {
 
 /// Asks nodes about the file systems. One that does not reply is left to the checks that follow.
 pub(crate) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
-    let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
+    let needs = Needs { fs: Some("xfs".into()), ..Needs::default() };
+    let mut support = FileSystemSupport::default();
     for node in nodes {
         if let Ok(host) = member_calls::ask(manager, node, &needs, CALL_TIMEOUT).await {
             support.lacks_xfs |= host.objection.is_some();
@@ -285,7 +286,9 @@ pub(crate) async fn offers(
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {
         let pool = pool_on(node).filter(|pool| state.catalog.has_pool_on(pool, node));
-        let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
+        let manager = Arc::clone(manager);
+        let node = node.clone();
+        let needs = needs.cloned();
         calls.spawn(boxed(async move {
             let (offer, is_silent) = ask_for_offer(&manager, &node, needs, pool).await;
             let is_lost = is_silent && is_declared_lost(&manager, &node).await;
@@ -309,7 +312,8 @@ pub(crate) async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, p
 
 /// Also returns whether the node has not replied.
 async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> (NodeOffer, bool) {
-    let (mut offer, mut is_silent) = (NodeOffer::default(), false);
+    let mut offer = NodeOffer::default();
+    let mut is_silent = false;
     if let Some(needs) = needs {
         match member_calls::ask(manager, node, &needs, CALL_TIMEOUT).await {
             Ok(host) => {
@@ -373,7 +377,8 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
     if let Some(directory) = &needs.directory
         && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
     {
-        let (name, hidden) = (node.name(), hidden.display());
+        let name = node.name();
+        let hidden = hidden.display();
         let message =
             format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
         host.objection = Some(Error::usage(message));
@@ -413,7 +418,8 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
 fn link_objection(node: &Node, needs: &Needs) -> Option<Error> {
     // An existing volume must still be able to replace a lost copy.
     let directory = needs.directory.as_ref().filter(|_| needs.port.is_none())?;
-    let (state, wanted) = (node.try_manager()?.consensus().latest(), resolve_links(Path::new(directory)));
+    let state = node.try_manager()?.consensus().latest();
+    let wanted = resolve_links(Path::new(directory));
     let others = state.catalog.volumes.iter().filter(|(name, _)| **name != needs.name);
     let mut mounts = others.filter_map(|(name, volume)| Some((name, &volume.mount.as_ref()?.directory)));
     let (owner, other) = mounts.find(|(_, other)| {
@@ -434,7 +440,8 @@ fn resolve_links(path: &Path) -> PathBuf {
 
 /// Why this node could not have a unix socket for a volume.
 fn socket_objection(node: &Node, name: &str) -> Option<Error> {
-    let (own, path) = (node.name(), node.nbd_socket(name));
+    let own = node.name();
+    let path = node.nbd_socket(name);
     std::os::unix::net::SocketAddr::from_pathname(&path).err()?;
     let path = path.display();
     Some(Error::usage(format!("{path} on {own} is too long for a socket; choose a shorter name or run directory")))
@@ -442,7 +449,9 @@ fn socket_objection(node: &Node, name: &str) -> Option<Error> {
 
 /// Why this node could not listen for the peers of an existing volume.
 fn port_objection(node: &Node, needs: &Needs) -> Option<Error> {
-    let (state, own, name) = (node.try_manager()?.consensus().latest(), node.name(), &needs.name);
+    let state = node.try_manager()?.consensus().latest();
+    let own = node.name();
+    let name = &needs.name;
     let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
     let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
     let error = TcpListener::bind(crate::host::bind_addresses::BindAddresses::of(node).local(address)).err()?;

@@ -34,8 +34,10 @@ fn wake_leftovers(node: &Node, reconciler: &mut Reconciler) -> Result<(), ReadEr
 
 /// Runs until the manager stops. The duties end with it, so that none runs beside those of the next manager.
 pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> {
-    let (node, consensus) = (node.upgrade()?, manager.upgrade()?.consensus().clone());
-    let (mut states, mut quorum) = (consensus.state(), consensus.has_quorum());
+    let node = node.upgrade()?;
+    let consensus = manager.upgrade()?.consensus().clone();
+    let mut states = consensus.state();
+    let mut quorum = consensus.has_quorum();
     let mut reconciler = Reconciler::new(node.name().to_owned(), consensus.incarnation());
     drop(consensus);
     let mut stopped = std::pin::pin!(manager.upgrade()?.stopped());
@@ -45,7 +47,8 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> 
     let mut duties = Duties { descriptions, exports: Default::default(), tasks: JoinSet::new() };
     let mut audit_at = clock::now() + AUDIT_INTERVAL;
     loop {
-        let (manager, now) = (manager.upgrade()?, clock::now());
+        let manager = manager.upgrade()?;
+        let now = clock::now();
         let state = states.current_and_update();
         // A failure is repeated in the next pass, which the audit begins at the latest.
         has_woken_leftovers = has_woken_leftovers
@@ -123,7 +126,8 @@ impl Duties {
         duty: Duty,
         work: impl Future<Output = Outcome> + Send + 'static,
     ) -> Option<Outcome> {
-        let (name, work) = (name.to_owned(), boxed(work));
+        let name = name.to_owned();
+        let work = boxed(work);
         self.tasks.spawn(boxed(async move { (name, duty, work.await) }));
         None
     }

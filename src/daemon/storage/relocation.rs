@@ -66,7 +66,8 @@ pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let mut rearranger = Rearranger::default();
     let mut lost_files = LostFiles::default();
     loop {
-        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().leader_term.is_some());
+        let state = states.current_and_update();
+        let is_leader = leadership.current_and_update().leader_term.is_some();
         match manager.upgrade().filter(|_| is_leader) {
             Some(manager) => {
                 relocator.run_pass(&manager, &state).await;
@@ -165,7 +166,8 @@ impl Relocator {
     }
 
     async fn rebuild_lost_copies(&mut self, manager: &Arc<Manager>, state: &ClusterState) {
-        let (known, now) = (std::mem::take(&mut self.lost_since), Timestamp(clock::time_of_day().as_secs()));
+        let known = std::mem::take(&mut self.lost_since);
+        let now = Timestamp(clock::time_of_day().as_secs());
         for (name, volume) in &state.catalog.volumes {
             for node in volume.copies.keys() {
                 let delay = |state: &ClusterState| catalog::rebuild_delay(state, (name, volume), node, now);
@@ -238,7 +240,8 @@ impl Relocator {
         let is_due = |state: &ClusterState| {
             is_wanted(state) && matches!(catalog::host_move(state, name, node), Some(HostMove::Due))
         };
-        let (state, host) = (manager.consensus().latest(), (name.to_owned(), node.to_owned()));
+        let state = manager.consensus().latest();
+        let host = (name.to_owned(), node.to_owned());
         if !is_due(&state) {
             return Ok(());
         }

@@ -35,7 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Claims and runs the jobs that are due on this node, until the manager stops.
 pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::new();
     loop {
         states.mark_unchanged();
         let Some(current) = manager.upgrade() else { return };
@@ -76,7 +77,8 @@ fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, ScheduleId, Sc
 
 /// Claims the job that has been due longest. Returns the time after which to look again, or `None` if no job waits.
 async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Duration> {
-    let (node, now) = (manager.consensus().node(), clock::time_of_day());
+    let node = manager.consensus().node();
+    let now = clock::time_of_day();
     let scheduled = state.catalog.volumes.iter().filter(|(_, volume)| volume.all_schedules().next().is_some());
     let next = |name| Some((catalog::next_job(state, name, node, Timestamp(now.as_secs()))?.0, name));
     let (due, volume) = scheduled.filter_map(|(name, _)| next(name.as_str())).min()?;
@@ -126,7 +128,8 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
 }
 
 async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
-    let (request, out) = (Request::new(Verb::Verify, Some(volume)), ReplySink::discarding());
+    let request = Request::new(Verb::Verify, Some(volume));
+    let out = ReplySink::discarding();
     let verified = super::verify::perform(node, VerifyCommand::VerifyAndWait, &request, &out).await;
     verified.map(|()| String::new())
 }

@@ -85,7 +85,8 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Er
     users.clients = connected.iter().map(|it| (describe(node, it), clients::record_of(node, it))).collect();
     let mut is_device_expected = false;
     if let Some(manager) = node.try_manager() {
-        let (own, recorder) = (Arc::clone(node), Arc::clone(&manager));
+        let own = Arc::clone(node);
+        let recorder = Arc::clone(&manager);
         // After a failure, a client that has left is still listed.
         let _ = timeout(LOG_TIMEOUT, spawn(async move { clients::record(&own, &recorder).await })).await;
         let state = manager.consensus().latest();
@@ -132,7 +133,8 @@ pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
         Some(manager) => ask_hosts(manager, name).await,
         None => vec![(node.name().to_owned(), local(node, name).await)],
     };
-    let (mut users, mut connected) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut connected = Vec::new();
     for (host, reply) in replies {
         let user = |kind, description| build!(UserView { kind, node: Some(host.clone()), description });
         let Ok(local) = reply.map_err(|error| users.push(user(UserKind::Unknown, error.message))) else { continue };
@@ -167,10 +169,13 @@ pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
 
 /// Asks all online hosts at once, and waits until this member has applied their client records.
 async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<LocalUsers, Error>)> {
-    let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
+    let state = manager.consensus().latest();
+    let mut calls = JoinSet::new();
     let Some(volume) = state.catalog.volumes.get(name) else { return Vec::new() };
     for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
-        let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
+        let manager = Arc::clone(manager);
+        let host = host.clone();
+        let name = name.to_owned();
         calls.spawn(boxed(async move {
             let reply = member_calls::ask(&manager, &host, &UsersCall(name), CALL_TIMEOUT).await;
             (host, reply.map_err(|error| Error::new(error.to_string())))
@@ -218,7 +223,8 @@ pub(crate) async fn check(
 /// The nodes whose daemons are being replaced while another node serves the volume. They cannot reply, and have no writer.
 async fn replaced_secondaries(node: &Node, name: &str) -> Vec<String> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
-    let (mut nodes, state) = (manager.awaited_nodes().await, manager.consensus().latest());
+    let mut nodes = manager.awaited_nodes().await;
+    let state = manager.consensus().latest();
     nodes.retain(|host| catalog::holder(&state, name).is_some_and(|holder| holder != host));
     nodes
 }

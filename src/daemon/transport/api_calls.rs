@@ -38,7 +38,8 @@ async fn call_with_timeout(
     let work = async { service::call(node, caller, call.request, out).await.map_err(ApiError::from) };
     let Some(limit) = call.timeout_ms.map(Duration::from_millis) else { return work.await };
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
-        let (seconds, waited_for) = (limit.as_secs_f64(), out.waited_for());
+        let seconds = limit.as_secs_f64();
+        let waited_for = out.waited_for();
         Err(ApiError::new(kind, format!("timed out after {seconds:.0} s; waited for: {waited_for}")))
     })
 }

@@ -96,7 +96,8 @@ impl CheckedDisk {
 
     /// Reads whole granules, and checks each block whose offset `is_stable`.
     fn read(&self, bytes: &Range<u64>, is_stable: impl Fn(u64) -> bool) -> io::Result<CheckedData> {
-        let (mut entries, length) = (self.entries(bytes)?, (bytes.end - bytes.start) as usize);
+        let mut entries = self.entries(bytes)?;
+        let length = (bytes.end - bytes.start) as usize;
         // The volume may end within a block of its store or of its table.
         let unit = if entries.is_empty() { self.file.offset_alignment() as usize } else { BLOCK_BYTES as usize };
         let mut data = self.pool.take(length.next_multiple_of(unit));
@@ -107,10 +108,12 @@ impl CheckedDisk {
         }
         let skips_unknown = entries.contains(&Entry::Unknown) && !self.can_confirm();
         let is_checked = |at: u64, entry: Entry| is_stable(at) && !(skips_unknown && entry == Entry::Unknown);
-        let (mut suspect, mut first_damaged) = (Vec::<Range<u64>>::new(), None);
+        let mut suspect = Vec::<Range<u64>>::new();
+        let mut first_damaged = None;
         let blocks = bytes.clone().step_by(unit).zip(data.chunks(unit)).zip(entries.iter().cycle());
         for ((at, block), entry) in blocks.filter(|((at, _), entry)| is_checked(*at, **entry)) {
-            let (verdict, end) = (entry.verdict(block_crc(block)), bytes.end.min(at + BLOCK_BYTES));
+            let verdict = entry.verdict(block_crc(block));
+            let end = bytes.end.min(at + BLOCK_BYTES);
             match suspect.last_mut() {
                 _ if verdict == Verdict::Good => {}
                 Some(last) if last.end == at => last.end = end,
@@ -184,7 +187,8 @@ mod tests {
 
     /// Reads a range of a file of one block, whose second block is unreadable until healing appends it.
     fn read(blocks: Range<u64>, entry: Entry, mut may_heal: bool) -> (io::Result<CheckedData>, Vec<Range<u64>>) {
-        let (file, (sender, healed)) = (tempfile::NamedTempFile::new().unwrap(), mpsc::channel());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (sender, healed) = mpsc::channel();
         std::fs::write(&file, BLOCK).unwrap();
         let disk = CheckedDisk::new(BlockFile::open(file.path(), Mode::default()).unwrap(), BufferPool::new());
         let disk = disk.with_table(move |call| match call {

@@ -256,7 +256,8 @@ fn run(
     queue: &mpsc::Receiver<ImageJob>,
     report: &impl Fn(ImageResult),
 ) -> io::Result<bool> {
-    let (mut has_begun, mut backlog) = (false, Backlog::default());
+    let mut has_begun = false;
+    let mut backlog = Backlog::default();
     let mut pace = Pace::new();
     loop {
         let has_work = has_begun && (store.saves_everything() || !backlog.is_empty());
@@ -308,8 +309,9 @@ mod tests {
 
     #[test]
     fn a_write_and_a_read_do_not_wait_for_an_earlier_trim() {
-        let (mut backlog, mut store, results) =
-            (Backlog::default(), RecordingStore::default(), RefCell::new(Vec::new()));
+        let mut backlog = Backlog::default();
+        let mut store = RecordingStore::default();
+        let results = RefCell::new(Vec::new());
         let report = |result| {
             results.borrow_mut().push(match result {
                 ImageResult::Saved(length) => Some(length),
@@ -331,7 +333,8 @@ mod tests {
 
     #[test]
     fn a_trim_may_be_held_longer_than_a_write_but_not_beyond_the_configured_limit() {
-        let (everything, now) = ((1 << 30, Changes::new(0)), Instant::default());
+        let everything = (1 << 30, Changes::new(0));
+        let now = Instant::default();
         // The operation in flight never completes, so nothing is saved.
         let mut image = Image::begin(everything, || Ok(RecordingStore::default()), [Ticket(0)].into(), drop).unwrap();
         let zero = |bytes| DiskOperation::Zero { area: Area::Data, offset: 0, bytes, unmap: true, fua: false };

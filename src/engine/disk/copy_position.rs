@@ -29,7 +29,8 @@ impl CopyPosition {
 
     /// The parts of a range that are not copied yet.
     pub(super) fn missing(&self, bytes: Range<u64>) -> Vec<Range<u64>> {
-        let (mut start, end) = (bytes.start.max(self.position).min(bytes.end), bytes.end);
+        let mut start = bytes.start.max(self.position).min(bytes.end);
+        let end = bytes.end;
         let copied = self.ahead.within(start..end).chain(std::iter::once(end..end));
         copied
             .map(|copied| std::mem::replace(&mut start, copied.end)..copied.start)
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn pieces_shrink_only_while_writes_wait_and_only_if_that_saves_time() {
-        let (mut pace, fast) = (Pace::new(), Duration::from_micros(20));
+        let mut pace = Pace::new();
+        let fast = Duration::from_micros(20);
         assert!(piece_after(&mut pace, 9, fast, true) <= 2 * GRANULE_BYTES);
         assert_eq!(piece_after(&mut pace, 4, fast, false), PIECE_BYTES);
         assert_eq!(piece_after(&mut pace, 9, Duration::from_millis(10), true), PIECE_BYTES);

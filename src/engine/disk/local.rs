@@ -149,9 +149,14 @@ struct DiskJob {
 impl LocalDisks {
     pub(crate) fn new(volumes: usize, pool: BufferPool) -> Self {
         let disks = (0..volumes).map(|_| None).collect();
-        let (jobs, waiting, stalled) = (Slab::new(), VecDeque::new(), VecDeque::new());
-        let (dirty_bytes, errors, released_descriptors) = (vec![0; volumes], Vec::new(), Vec::new());
-        let (syncs, unreported_failures) = ((0..volumes).map(|_| Syncs::default()).collect(), vec![None; volumes]);
+        let jobs = Slab::new();
+        let waiting = VecDeque::new();
+        let stalled = VecDeque::new();
+        let dirty_bytes = vec![0; volumes];
+        let errors = Vec::new();
+        let released_descriptors = Vec::new();
+        let syncs = (0..volumes).map(|_| Syncs::default()).collect();
+        let unreported_failures = vec![None; volumes];
         Self {
             pool,
             disks,
@@ -419,7 +424,8 @@ impl LocalDisks {
     /// Performs the inline copies at the front of the queue. A copy that fails is resubmitted to the ring, which
     /// reports the error.
     fn copy_inline(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let (mut transfers, mut bytes) = (std::mem::take(&mut self.transfers), 0);
+        let mut transfers = std::mem::take(&mut self.transfers);
+        let mut bytes = 0;
         for waiting in self.waiting.iter().take(JOBS_MAX - self.jobs.len()) {
             if bytes >= INLINE_BATCH_BYTES || !self.is_inline(waiting) {
                 break;

@@ -172,7 +172,8 @@ fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
 
 /// Times reads of the first and the last block, one of which is the superblock and so not a hole.
 fn is_slow(file: &BlockFile) -> bool {
-    let (mut block, bytes) = (BufferPool::with_limit(0).take(METADATA_BLOCK_BYTES), METADATA_BLOCK_BYTES as u64);
+    let mut block = BufferPool::with_limit(0).take(METADATA_BLOCK_BYTES);
+    let bytes = METADATA_BLOCK_BYTES as u64;
     [0, (file.size() / bytes).saturating_sub(1) * bytes].into_iter().any(|offset| {
         (0..TEST_READS).all(|_| {
             let started = clock::now();
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn pause_doubles_with_each_fault_until_the_disk_has_been_stable() {
-        let (mut schedule, mut now) = (ReattachSchedule::default(), Instant::default());
+        let mut schedule = ReattachSchedule::default();
+        let mut now = Instant::default();
         let mut fail_after = |attached_for: Duration| {
             schedule.on_attached(now, false);
             now = now + attached_for;
@@ -202,7 +204,8 @@ mod tests {
 
     #[test]
     fn needed_disk_is_tried_at_once_and_a_cancelled_one_never() {
-        let (mut schedule, now) = (ReattachSchedule::default(), Instant::default());
+        let mut schedule = ReattachSchedule::default();
+        let now = Instant::default();
         schedule.on_fault(now);
         (0..9).for_each(|_| schedule.on_attempt(now));
         assert_eq!(schedule.due_at(Urgency::Spare), Some(now + Duration::from_secs(600)));

@@ -251,7 +251,8 @@ mod tests {
             std::fs::write(&path, vec![if is_zeroed { 0 } else { 9 }; BYTES as usize]).unwrap();
             let [disk, file] = [&source, &path].map(|path| BlockFile::open(path, Mode::default()).unwrap());
             // On a file system without reflinks, the first clone fails.
-            let (may_clone, progress) = (may_clone && is_zeroed, Arc::default());
+            let may_clone = may_clone && is_zeroed;
+            let progress = Arc::default();
             let target = CopyTarget { id: 1, path: path.clone(), bytes: BYTES, is_zeroed, may_clone, table: None, progress };
             let mut copy = SnapshotCopy::new(CheckedDisk::new(disk, BufferPool::new()), file, target);
             for (at, bytes, continues) in writes {

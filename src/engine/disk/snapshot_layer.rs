@@ -41,7 +41,8 @@ pub(crate) fn begin(
     in_flight: BTreeSet<Ticket>,
     report: impl Fn(ImageResult) + Send + 'static,
 ) -> io::Result<Image> {
-    let (bytes, progress) = (target.builder.header().bytes, Arc::clone(&target.progress));
+    let bytes = target.builder.header().bytes;
+    let progress = Arc::clone(&target.progress);
     let copy = LayerCopy::new(disk, target, needed.clone());
     Ok(Image::begin((bytes, needed), || Ok(copy), in_flight, report)?.with_progress(progress))
 }

@@ -49,7 +49,8 @@ impl SnapshotTable {
 
     /// Returns the writes for the regions that are now complete, or for the rest of the table if `is_last`.
     pub(super) fn take_writes(&mut self, is_last: bool) -> Vec<(u64, Vec<u8>)> {
-        let (size, mut writes) = (self.anchor.geometry.region_blocks(), Vec::new());
+        let size = self.anchor.geometry.region_blocks();
+        let mut writes = Vec::new();
         while let Some((length, entries)) = self.ahead.remove(&(self.region * size + self.current.len() as u64)) {
             if self.current.is_empty() && length as u64 == size && entries == [Entry::Sure(ZERO_CRC)] {
                 self.writer.set_zeroes(self.region);

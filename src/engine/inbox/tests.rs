@@ -130,7 +130,8 @@ fn short_frames_share_their_receives_however_they_are_mixed() {
     for (framing, digest_bytes) in [(Framing::Nbd, 0), (Framing::Link, 0), (Framing::Link, 4)] {
         let frame =
             |at| if framing == Framing::Nbd { nbd_frame(of(at), 1) } else { link_frame(of(at), digest_bytes, 1) };
-        let (stream, mut receives) = ((0..2000).flat_map(frame).collect::<Vec<_>>(), 0);
+        let stream = (0..2000).flat_map(frame).collect::<Vec<_>>();
+        let mut receives = 0;
         receive(&mut Inbox::new(&BufferPool::new(), framing), &stream, &mut || {
             receives += 1;
             200_000
@@ -141,7 +142,8 @@ fn short_frames_share_their_receives_however_they_are_mixed() {
 
 #[test]
 fn released_buffer_is_reused_for_the_next_frame() {
-    let (mut inbox, frame) = (Inbox::new(&BufferPool::new(), Framing::Nbd), nbd_frame(4096, 1));
+    let mut inbox = Inbox::new(&BufferPool::new(), Framing::Nbd);
+    let frame = nbd_frame(4096, 1);
     let mut next = || receive(&mut inbox, &frame, &mut || frame.len()).remove(0);
     let first = next().as_ptr();
     let kept = next();
@@ -239,7 +241,8 @@ proptest! {
 
 /// Passes a stream through a `Plaintext` in parts of the given sizes, flushing after those that are marked.
 fn collect_plaintext(mut stream: &[u8], parts: &[(usize, bool)]) -> Vec<Bytes> {
-    let (mut plaintext, mut out) = (Plaintext::new(&BufferPool::new(), Framing::Link), Vec::new());
+    let mut plaintext = Plaintext::new(&BufferPool::new(), Framing::Link);
+    let mut out = Vec::new();
     for &(bytes, flushes) in parts.iter().cycle() {
         let (part, rest) = stream.split_at(bytes.min(stream.len()));
         plaintext.reserve(if flushes { part.len() } else { stream.len() });

@@ -180,7 +180,8 @@ impl ExportLookup for FilteredExports<'_> {
             && export.refusal.is_none()
             && let Some(other) = self.exports.registry.blocking_client(&ExportConnection::new(peer, &export, client))
         {
-            let (name, host) = (&self.exports.settings.name, other.ip());
+            let name = &self.exports.settings.name;
+            let host = other.ip();
             export.refusal = Some(format!(
                 "{name} is already open for writing from {host}; stop that client, or export the volume with --shared for a live migration; if that host has just restarted, try again in a minute"
             ));

@@ -181,6 +181,7 @@ impl PendingQuery {
 }
 
 fn whole_sectors(bytes: Range<u64>) -> Option<SectorRange> {
-    let (start, end) = (bytes.start.div_ceil(SECTOR_BYTES), bytes.end / SECTOR_BYTES);
+    let start = bytes.start.div_ceil(SECTOR_BYTES);
+    let end = bytes.end / SECTOR_BYTES;
     (start < end).then(|| SectorRange { start: Sector(start), sectors: end - start })
 }

@@ -71,7 +71,8 @@ impl ExportConnection {
 
     /// Whether the client has given up an earlier connection: it repeats its name, or the address has moved to another member.
     fn replaces(&self, earlier: &Self) -> bool {
-        let (new, old) = (&self.peer, &earlier.peer);
+        let new = &self.peer;
+        let old = &earlier.peer;
         let has_moved = new.client.ip() == old.client.ip() && new.server == old.server && new.via != old.via;
         self.fingerprint == earlier.fingerprint && (has_moved || self.name.is_some() && self.name == earlier.name)
     }
@@ -131,7 +132,8 @@ mod tests {
     }
 
     fn writer(fingerprint: &str, name: Option<&str>) -> ExportConnection {
-        let (client, server) = (([192, 0, 2, 1], 1).into(), ([192, 0, 2, 9], 2).into());
+        let client = ([192, 0, 2, 1], 1).into();
+        let server = ([192, 0, 2, 9], 2).into();
         let peer = ExportPeer { session: 0, certificate: Vec::new().into(), client, server, via: None };
         ExportConnection {
             peer,
@@ -149,7 +151,8 @@ mod tests {
     #[test]
     fn connection_through_another_member_replaces_only_that_of_its_host_to_the_same_address() {
         for (client, server, replaces) in [(1, 9, true), (2, 9, false), (1, 8, false)] {
-            let (mut all, mut new) = (connected(None, true), writer("a", None));
+            let mut all = connected(None, true);
+            let mut new = writer("a", None);
             (new.peer.client, new.peer.server) = (([192, 0, 2, client], 3).into(), ([192, 0, 2, server], 2).into());
             new.peer.via = Some("bravo".into());
             assert_eq!(all.blocking_client(&list(&["a"], false, false), &new).is_none(), replaces);
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn second_writer_needs_a_shared_export_or_the_certificate_and_name_of_the_first() {
-        let (single, shared) = (list(&["a", "b"], false, false), list(&["a", "b"], false, true));
+        let single = list(&["a", "b"], false, false);
+        let shared = list(&["a", "b"], false, true);
         for (first, list, fingerprint, name, is_admitted) in [
             (connected(None, true), &single, "a", None, false),
             (connected(Some("x"), true), &single, "a", Some("y"), false),

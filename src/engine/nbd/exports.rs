@@ -166,7 +166,8 @@ impl Exports<'_> {
     }
 
     fn refusal(&self, bytes: u64, export: &str) -> Option<String> {
-        let (name, VolumeName { tenure, contents_id, .. }) = (&self.settings.name, VolumeName::parse(export));
+        let name = &self.settings.name;
+        let VolumeName { tenure, contents_id, .. } = VolumeName::parse(export);
         if self.resource.role() != Role::Primary {
             return Some(not_primary_message(&self.resource.status(self.now)));
         }

@@ -339,7 +339,8 @@ impl NbdServer {
         let Self {
             clients, open_counts, zeroing, serializers, status, image_commands, snapshot_commands, outputs, ..
         } = self;
-        let (mut successors, mut exclusive) = (Vec::new(), None);
+        let mut successors = Vec::new();
+        let mut exclusive = None;
         let mut unconfirmed = Vec::new();
         clients.step(|client| {
             client.step(exports, outputs);
@@ -371,7 +372,8 @@ impl NbdServer {
                             let name = client.name().filter(|_| client.export_peer.is_none());
                             successors.push((client.id, client.open, name.map(str::to_owned)));
                         }
-                        let (id, slot) = (request_id(client.id, &command), command.slot);
+                        let id = request_id(client.id, &command);
+                        let slot = command.slot;
                         match translate(
                             id,
                             client.open.expect("a client that sends commands has an open export"),
@@ -668,8 +670,8 @@ mod tests {
 
     #[test]
     fn negotiating_clients_are_evicted_when_descriptors_are_scarce() {
-        let (mut server, now) =
-            (NbdServer::new(&[], &[], NbdLimits::DEFAULT, None, BufferPool::new()).unwrap(), clock::now());
+        let mut server = NbdServer::new(&[], &[], NbdLimits::DEFAULT, None, BufferPool::new()).unwrap();
+        let now = clock::now();
         let mut ring = Ring::new(64).unwrap();
         for id in 1..=40 {
             let socket = unix::pair().unwrap().0.into();
@@ -696,7 +698,9 @@ mod tests {
             BufferPool::new(),
         )
         .unwrap();
-        let (mut ring, mut events, mut completions) = (Ring::new(64).unwrap(), VecDeque::new(), Vec::new());
+        let mut ring = Ring::new(64).unwrap();
+        let mut events = VecDeque::new();
+        let mut completions = Vec::new();
         while !ring.is_full() {
             ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();
         }

@@ -163,8 +163,8 @@ impl WriteSerializer {
             (Some(_), Err(error)) => Some(Err(error)),
             (Some((_, Step::Abandoned)), Ok(_)) => Some(Err(RequestError::NotPrimary)),
             (Some((mut write, Step::Read)), Ok(pieces)) => {
-                let (PartialSector { offset, bytes, fua }, mut sector) =
-                    (write.edges.pop().expect("the partial sector was read"), pieces.concat());
+                let PartialSector { offset, bytes, fua } = write.edges.pop().expect("the partial sector was read");
+                let mut sector = pieces.concat();
                 sector[(offset % SECTOR_BYTES) as usize..][..bytes.len()].copy_from_slice(&bytes);
                 let kind = RequestKind::Write { start: Sector(offset / SECTOR_BYTES), payload: sector.into(), fua };
                 events.push_back(Event::Request(Request { kind, ..write.request }));
@@ -247,7 +247,9 @@ mod tests {
     /// Submits all commands at once to a fake disk that completes them in the order given by `picks`. Returns the
     /// replies.
     fn perform(disk: &mut [u8], commands: Vec<CommandKind>, picks: &[usize], fails: bool) -> Vec<Outcome> {
-        let (mut serializer, mut events, mut replies) = (WriteSerializer::default(), VecDeque::new(), Vec::new());
+        let mut serializer = WriteSerializer::default();
+        let mut events = VecDeque::new();
+        let mut replies = Vec::new();
         let is_read = matches!(commands[0], CommandKind::Read { .. });
         for (id, mut command) in (0..).map(RequestId).zip(commands) {
             let remainder = align(&mut command);
@@ -258,7 +260,8 @@ mod tests {
                 break;
             };
             let range = kind.range().unwrap();
-            let (target, mut read) = (&mut disk[range.start.byte() as usize..range.end().byte() as usize], Vec::new());
+            let target = &mut disk[range.start.byte() as usize..range.end().byte() as usize];
+            let mut read = Vec::new();
             match kind {
                 RequestKind::Read(_) => read.extend(target.chunks(512).map(Bytes::copy_from_slice)),
                 RequestKind::Write { payload, .. } => target.copy_from_slice(&payload),
@@ -272,7 +275,8 @@ mod tests {
 
     #[test]
     fn nothing_is_written_for_a_tenure_that_is_over() {
-        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
+        let mut serializer = WriteSerializer::default();
+        let mut events = VecDeque::new();
         for id in [RequestId(1), RequestId(2)] {
             let mut command = CommandKind::Trim { offset: 1, bytes: 1, fua: false };
             let remainder = align(&mut command);
@@ -285,7 +289,8 @@ mod tests {
 
     #[test]
     fn only_writes_that_share_a_sector_wait_for_an_edge() {
-        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
+        let mut serializer = WriteSerializer::default();
+        let mut events = VecDeque::new();
         for (id, (offset, bytes)) in (0..).map(RequestId).zip([(1024, 512), (1, 1), (513, 1), (2048, 512), (0, 512)]) {
             let mut command = CommandKind::Trim { offset, bytes, fua: false };
             let remainder = align(&mut command);
@@ -297,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_pause_holds_new_writes_in_order_and_lets_reads_pass() {
-        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
+        let mut serializer = WriteSerializer::default();
+        let mut events = VecDeque::new();
         let request = |id, kind| Request { id: RequestId(id), volume: 0, kind };
         let write = || RequestKind::Write { start: Sector(0), payload: vec![1; 512].into(), fua: false };
         let started = |events: &mut VecDeque<Event>| -> Vec<u64> {
@@ -337,7 +343,8 @@ mod tests {
                 (offset, 0) => CommandKind::Trim { offset, bytes: span.len() as u64, fua: false },
                 (offset, seed) => CommandKind::Write { offset, payload: span.clone().map(|at| value(at, seed)).collect(), fua: false },
             };
-            let (mut disk, commands) = (vec![0xff; 4096], || writes.iter().map(command).collect());
+            let mut disk = vec![0xff; 4096];
+            let commands = || writes.iter().map(command).collect();
             assert_eq!(perform(&mut disk.clone(), commands(), &picks, true).len(), writes.len());
             assert_eq!(perform(&mut disk, commands(), &picks, false), vec![Ok(Vec::new()); writes.len()]);
             for (at, byte) in disk.iter().enumerate() {

@@ -105,7 +105,9 @@ mod tests {
         let mut running: VecDeque<Submission> = (0..3).filter_map(|id| queue.submit(trim(id), None)).collect();
         let flush = Request { id: RequestId(9), volume: 0, kind: RequestKind::Flush };
         assert!(queue.submit(flush, None).is_some(), "other requests never wait");
-        let (mut most, mut done, mut replies) = (0, Vec::new(), 0);
+        let mut most = 0;
+        let mut done = Vec::new();
+        let mut replies = 0;
         while !running.is_empty() {
             most = most.max(running.iter().map(|(request, _)| request.kind.range().unwrap().sectors).sum());
             let (request, _) = running.pop_front().unwrap();

@@ -210,7 +210,9 @@ impl DiskImage {
     fn list(&mut self, blocks: Range<u64>, reader: Reader) -> io::Result<Vec<Entry>> {
         // A short last block usually has no checksum in any copy.
         let whole_blocks = self.chain.bytes() / BLOCK_BYTES;
-        let (mut found, mut at, length) = (Vec::new(), blocks.start, self.region_blocks());
+        let mut found = Vec::new();
+        let mut at = blocks.start;
+        let length = self.region_blocks();
         while self.is_checked() && at < blocks.end {
             let skipped = at % length;
             let count = (length - skipped).min(blocks.end - at);
@@ -317,9 +319,11 @@ impl DiskImage {
 
     /// Returns those of `blocks` that do not match `entries`. It reads the disk, not the page cache.
     pub fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
-        let (first, count) = (blocks.start, (blocks.end - blocks.start) as usize);
+        let first = blocks.start;
+        let count = (blocks.end - blocks.start) as usize;
         self.chain.avoid_readahead();
-        let (whole, mut damaged) = (self.byte_range(first, count), Vec::new());
+        let whole = self.byte_range(first, count);
+        let mut damaged = Vec::new();
         self.chain.drop_cache(&whole)?;
         let holes = self.chain.holes(whole.clone(), usize::MAX)?;
         if *entries == Entries::Zeroes && holes.first() == Some(&whole) {
@@ -346,7 +350,8 @@ impl DiskImage {
         }
         let length = self.region_blocks();
         for hole in &mut holes {
-            let (start, end) = (hole.start / BLOCK_BYTES, hole.end.div_ceil(BLOCK_BYTES));
+            let start = hole.start / BLOCK_BYTES;
+            let end = hole.end.div_ceil(BLOCK_BYTES);
             for region in start / length..end.div_ceil(length) {
                 let first = start.max(region * length);
                 if let Entries::Listed(entries) =
@@ -373,7 +378,8 @@ impl DiskImage {
         let mut left = Vec::new();
         for batch in damaged.chunks(PIECE_BLOCKS) {
             let mut right_data = |block: &DamagedBlock| {
-                let (range, crc) = (self.byte_range(block.block, 1), block.expected?);
+                let range = self.byte_range(block.block, 1);
+                let crc = block.expected?;
                 let is_right = |data: &Vec<u8>| block_crc(data) == crc && data.len() as u64 == range.end - range.start;
                 Some((block.block, find(range.clone(), crc).filter(is_right)?, crc))
             };
@@ -391,7 +397,8 @@ impl DiskImage {
 
     /// Returns the data of the blocks from `first` on, or else those that are damaged.
     fn read_blocks(&self, first: u64, entries: &[Entry]) -> io::Result<Result<Vec<u8>, Vec<DamagedBlock>>> {
-        let (mut data, mut damaged) = (Vec::new(), Vec::new());
+        let mut data = Vec::new();
+        let mut damaged = Vec::new();
         match self.chain.read(self.byte_range(first, entries.len())) {
             Ok(all) => {
                 damaged.extend(mismatches(first, entries, all.chunks(BLOCK_BYTES as usize).map(block_crc)));

@@ -31,7 +31,8 @@ pub fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
 
 /// Like [`read_found_metadata`], for metadata of any placement on the device `path`.
 pub fn read_found_metadata_at(path: &Path, placement: Placement) -> Option<FoundMetadata> {
-    let (mut file, mut block) = (File::open(path).ok()?, [0; METADATA_BLOCK_BYTES]);
+    let mut file = File::open(path).ok()?;
+    let mut block = [0; METADATA_BLOCK_BYTES];
     let bytes = file.seek(SeekFrom::End(0)).ok()?;
     file.read_exact_at(&mut block, superblock_offset(placement, bytes)?).ok()?;
     let (superblock, _) = UnverifiedSuperblock::decode(&block).ok()?.judge(placement, bytes).ok()?;

@@ -25,7 +25,8 @@ pub fn create_initial_md(path: &Path, size: u64, generation: Option<u64>, slots:
         let layout = device.layout(Format::V09, slots, INITIAL_STRIPING, BLOCK_BYTES as u32)?;
         let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
         if usable_bytes < size {
-            let (bytes, minimum) = (device.size(), device.size() + (size - usable_bytes));
+            let bytes = device.size();
+            let minimum = device.size() + (size - usable_bytes);
             let reason = LayoutError::DeviceTooSmall { placement: Placement::Internal, bytes, minimum };
             return Err(OfflineError::Layout { path: device.path(), reason });
         }

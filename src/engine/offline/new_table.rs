@@ -49,7 +49,8 @@ impl NewTable {
 
     /// Completes the table with the entries that `source` returns for each range of blocks.
     pub fn write_entries(self, source: &mut dyn FnMut(Range<u64>) -> io::Result<Entries>) -> io::Result<()> {
-        let (mut writer, mut written) = (TableWriter::new(self.anchor), 0_u64);
+        let mut writer = TableWriter::new(self.anchor);
+        let mut written = 0_u64;
         for region in 0..self.anchor.regions() {
             let Entries::Listed(entries) = source(self.anchor.blocks_of_region(region))? else {
                 writer.set_zeroes(region);
@@ -79,7 +80,8 @@ impl NewTable {
 
 /// Erases an anchor behind `bytes` of data. A new logical volume can have one from its origin or from an earlier volume.
 pub fn erase_stale_anchor(path: &Path, bytes: u64) -> io::Result<()> {
-    let (file, mut block) = (File::options().read(true).write(true).open(path)?, [0; METADATA_BLOCK_BYTES]);
+    let file = File::options().read(true).write(true).open(path)?;
+    let mut block = [0; METADATA_BLOCK_BYTES];
     let Some(offset) = anchor_block(&file, bytes)? else { return Ok(()) };
     file.read_exact_at(&mut block, offset)?;
     if Anchor::decode(&block).is_some() {

@@ -35,7 +35,8 @@ pub fn find_old_end(disk: &Path, state_dir: &Path, minor: u32) -> Option<u64> {
 
 /// Where the last data of a sparse file ends, found by bisection.
 fn end_of_data(file: &File, size: u64) -> Option<u64> {
-    let (mut low, mut high) = (0, size);
+    let mut low = 0;
+    let mut high = size;
     while low < high {
         let middle = low.midpoint(high);
         match lseek(file, middle.try_into().ok()?, Whence::SeekData) {

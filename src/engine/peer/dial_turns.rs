@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn dials_to_one_host_begin_in_order_when_a_turn_ends_or_expires() {
-        let (waker, now) = (Waker::new().unwrap(), Instant::default());
+        let waker = Waker::new().unwrap();
+        let now = Instant::default();
         let request = |host| DialTurn::request(IpAddr::from([127, 68, 0, host]), waker.clone());
         let mut turns: Vec<_> = (0..100).map(|_| request(1)).collect();
         let begun = |turns: &[DialTurn], now| turns.iter().take_while(|turn| turn.has_begun(now)).count();

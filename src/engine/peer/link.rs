@@ -180,7 +180,9 @@ impl PeerLinks {
         awaits_addresses: bool,
         pool: BufferPool,
     ) -> Result<Self, SocketError> {
-        let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let listeners = BTreeMap::new();
+        let dials = BTreeMap::new();
+        let sockets = BTreeMap::new();
         let mut links = Self {
             pool,
             peers: Vec::new(),
@@ -338,7 +340,8 @@ impl PeerLinks {
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
-        let (id, peer) = (self.take_id(), origin.peer());
+        let id = self.take_id();
+        let peer = origin.peer();
         let tls = match self.begin_tls(&origin) {
             Ok(tls) => tls,
             Err(error) => return self.reject(origin, &ConnectError::Tls { error }, ring, events),
@@ -370,7 +373,9 @@ impl PeerLinks {
 
     /// Gives a verified socket to the replica.
     fn admit(&mut self, id: u64, origin: &Origin, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let (peer, socket, route) = (origin.peer(), SocketId(id), self.sockets[&id].route);
+        let peer = origin.peer();
+        let socket = SocketId(id);
+        let route = self.sockets[&id].route;
         if self.note_answer(origin, route, now) {
             self.close_for_move(peer, route, now, ring, events);
         }
@@ -469,7 +474,8 @@ impl PeerLinks {
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) -> Option<FailedSocket> {
-        let (mut state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
+        let mut state = self.sockets.get_mut(&id)?;
+        let socket = SocketId(id);
         state.received_at = now;
         let received = take(&mut state.stream, &mut self.pieces);
         let is_hang_up = matches!(received, Err(ReceiveEnd::Closed | ReceiveEnd::Socket(_)));
@@ -581,7 +587,8 @@ impl PeerLinks {
         if !self.queued_dials.is_empty() {
             self.begin_queued_dials(now, ring, events);
         }
-        let (mut broken, mut has_unknown) = (Vec::new(), false);
+        let mut broken = Vec::new();
+        let mut has_unknown = false;
         for (id, socket) in &mut self.sockets {
             if socket.is_known && socket.stream.is_idle() {
                 continue;

@@ -164,7 +164,8 @@ impl PathChoice {
         turn: impl FnOnce() -> Instant,
     ) -> Decision {
         let returns = if now.since(self.returned_at) < RELAPSE_PERIOD { self.returns } else { 0 };
-        let (delay, start) = (RETURN_DELAY * (1 << returns.min(DOUBLINGS_MAX)), link.opened_at.max(self.returned_at));
+        let delay = RETURN_DELAY * (1 << returns.min(DOUBLINGS_MAX));
+        let start = link.opened_at.max(self.returned_at);
         let due = |path: &NetworkPath| match path.condition {
             PathCondition::Working(since) => Some(since.max(start) + delay),
             PathCondition::Unknown | PathCondition::Failed(_) => None,
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn each_return_waits_twice_as_long_until_the_path_has_been_stable() {
-        let (mut choice, mut now) = (choice([Unknown; 2]), 0);
+        let mut choice = choice([Unknown; 2]);
+        let mut now = 0;
         for (stable, delay) in [(0, 10), (5, 20), (5, 40), (5, 80), (5, 160), (5, 320), (5, 320), (900, 10)] {
             now += stable * 1000;
             choice.paths[0].condition = Working(at(now));
@@ -236,7 +238,8 @@ mod tests {
 
     #[test]
     fn path_that_drops_large_packets_is_avoided_for_an_hour() {
-        let (mut choice, stalled) = (choice([Working(at(0)); 2]), LinkFacts { is_stalled: true, ..PRIMARY });
+        let mut choice = choice([Working(at(0)); 2]);
+        let stalled = LinkFacts { is_stalled: true, ..PRIMARY };
         assert_eq!(decide(&mut choice, 0, 0, PRIMARY), Stay);
         assert_eq!(decide(&mut choice, 0, 0, stalled), Try(vec![choice.paths[1]]));
         assert_eq!(decide(&mut choice, 100, 1, stalled), DecideAt(at(1100)));

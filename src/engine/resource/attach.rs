@@ -45,7 +45,9 @@ impl ResourceLoop {
             Ok(test) => test,
             Err(refusal) => return callback(Err(refusal)),
         };
-        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
+        let direct = self.spec.direct;
+        let timeout = self.spec.lock_patience;
+        let mailbox = self.mailbox.clone();
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
@@ -86,8 +88,9 @@ impl ResourceLoop {
     /// Returns a function that refuses a disk whose bitmaps would not fit into memory. It blocks.
     fn memory_check(&self, volume: usize) -> impl FnOnce(&OpenStores) -> Result<(), Refusal> + use<> {
         let settings = &self.spec.settings;
-        let (name, node, limit) =
-            (settings.name.clone(), settings.node_name.clone(), settings.volumes[volume].size_sectors);
+        let name = settings.name.clone();
+        let node = settings.node_name.clone();
+        let limit = settings.volumes[volume].size_sectors;
         let slots = if self.multi_copy.is_some() { memory::MULTI_COPY_SLOTS.into() } else { 1 };
         move |opened| {
             let size = opened.data.size().min(if limit == 0 { u64::MAX } else { limit.saturating_mul(SECTOR_BYTES) });
@@ -116,7 +119,8 @@ impl ResourceLoop {
         let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.callbacks.contains_key(id)) else {
             return false;
         };
-        let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
+        let code = ConfigurationRefusal::Interrupted;
+        let message = "detached while it was being opened".to_owned();
         self.on_command_result(id, Err(Refusal::configuration(code, message)));
         true
     }

@@ -176,7 +176,8 @@ impl ResourceLoop {
 
     /// Returns the status of the checkpoints that all volumes have.
     pub(super) fn checkpoints(&self) -> Vec<CheckpointStatus> {
-        let (settings, own) = (&self.spec.settings, self.spec.peers.first().map(|peer| peer.mine.ip()));
+        let settings = &self.spec.settings;
+        let own = self.spec.peers.first().map(|peer| peer.mine.ip());
         let volumes = || 0..settings.volumes.len();
         let status = |&id: &CheckpointId| {
             let changed = volumes().flat_map(|volume| {

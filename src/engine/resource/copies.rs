@@ -130,7 +130,8 @@ impl ResourceLoop {
             let is_unused = |index| self.resource.is_peer_unused(index);
             let index = index_for(&self.spec.settings.peers, is_unused, wanted, &peer.settings)?;
             // The addresses come first, because the replica may dial a new peer at once.
-            let (before, mut addresses) = (self.spec.peers.clone(), self.spec.peers.clone());
+            let before = self.spec.peers.clone();
+            let mut addresses = self.spec.peers.clone();
             put(&mut addresses, index, peer.addresses.clone());
             self.set_peer_addresses(addresses)?;
             let mut actions = Vec::new();
@@ -173,7 +174,9 @@ fn index_for(
     match current.iter().position(|it| it.node_id == peer.node_id) {
         Some(index) if has_left(&index) => Ok(index),
         Some(index) => {
-            let (new, id, old) = (&peer.name, peer.node_id, &current[index].name);
+            let new = &peer.name;
+            let id = peer.node_id;
+            let old = &current[index].name;
             let message = format!("{new} cannot have node id {id} while {old} is in the copy set with that id");
             Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message))
         }

@@ -163,7 +163,8 @@ impl ResourceLoop {
 
     /// Prepares an attach whose stores are about to be opened. Returns the test that they must pass.
     pub(super) fn admit_opening(&mut self, id: CommandId, volume: usize) -> Result<Option<AttachTest>, Refusal> {
-        let (is_automatic, is_own) = (self.resource.detects_faulty_disks(), id == reattach_id(volume));
+        let is_automatic = self.resource.detects_faulty_disks();
+        let is_own = id == reattach_id(volume);
         let recovery = &mut self.recoveries[volume];
         if self.spec.backing[volume].as_ref().is_some_and(|paths| abandoned::has_abandoned_requests(&paths.data)) {
             if is_automatic && !recovery.schedule.is_pending() {

@@ -45,8 +45,10 @@ impl ResourceLoop {
         force: bool,
     ) -> impl FnOnce(&OpenStores) -> Result<OpenedStore, ReadError> + use<> {
         let settings = &self.spec.settings;
-        let (node, file) = (settings.node_name.clone(), self.owner_file(volume));
-        let (name, number) = (settings.name.clone(), settings.volumes[volume].number.0);
+        let node = settings.node_name.clone();
+        let file = self.owner_file(volume);
+        let name = settings.name.clone();
+        let number = settings.volumes[volume].number.0;
         move |opened| {
             let id_of = |file: &BlockFile| {
                 StoreIdentity::of(file.path()).map_or_else(StoreId::default, |it| StoreId::new(it.kind, &it.text))
@@ -164,7 +166,8 @@ impl ResourceLoop {
             }
             let skips_flushes = !settings.disk_flushes || !settings.md_flushes;
             for file in std::iter::once(&opened.data).chain(&opened.metadata) {
-                let (path, is_buffered) = (file.path().display(), !file.is_direct());
+                let path = file.path().display();
+                let is_buffered = !file.is_direct();
                 let fact = if is_buffered {
                     format!("{path} is buffered (it uses the page cache)")
                 } else if skips_flushes && needs_flushes(file) {

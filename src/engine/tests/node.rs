@@ -153,7 +153,8 @@ impl TestNode {
 }
 
 fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -> ResourceSpec {
-    let (mine, peer) = (addresses[usize::from(number)], addresses[usize::from(1 - number)]);
+    let mine = addresses[usize::from(number)];
+    let peer = addresses[usize::from(1 - number)];
     let name = |number: u8| if number == 0 { "alice" } else { "bob" }.to_owned();
     let node_id = |number| NodeId::new(number).unwrap();
     let data = directory.path().join("disk");

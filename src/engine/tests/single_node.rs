@@ -355,7 +355,8 @@ fn standalone_node_refuses_peer_connections() {
 
 /// Writes a superblock and an empty activity log to the node's disk, as another program might have left them.
 fn write_metadata(node: &TestNode, bytes_per_bit: u32, max_peers: u32, change: impl FnOnce(&mut Superblock)) -> Layout {
-    let (location, bytes) = (Placement::Internal, std::fs::metadata(node.disk()).unwrap().len());
+    let location = Placement::Internal;
+    let bytes = std::fs::metadata(node.disk()).unwrap().len();
     let layout =
         Layout::compute_coarse(Format::V09, location, bytes, max_peers, Striping::default(), bytes_per_bit).unwrap();
     let mut superblock = Superblock::fresh(&layout);

@@ -273,7 +273,8 @@ fn check_replicates(tune: impl Fn(&mut PeerSettings)) {
 
 /// Whether no I/O is in flight on the disk or the link.
 fn is_idle(status: &ResourceStatus) -> bool {
-    let (volume, peer) = (&status.volumes[0], &status.peers[0]);
+    let volume = &status.volumes[0];
+    let peer = &status.peers[0];
     let peer_volume = &peer.volumes[0];
     (volume.upper_pending, volume.lower_pending, peer_volume.pending, peer_volume.unacked) == (0, 0, 0, 0)
         && (peer.ap_in_flight, peer.rs_in_flight, peer.epochs) == (0, 0, 0)
@@ -294,10 +295,12 @@ fn status_counters_match_the_io_performed() {
     let after = quiet();
     let counted = |side: usize| {
         let of = |status: &ResourceStatus| {
-            let (volume, peer_volume) = (&status.volumes[0], &status.peers[0].volumes[0]);
+            let volume = &status.volumes[0];
+            let peer_volume = &status.peers[0].volumes[0];
             [volume.written_kib, volume.read_kib, peer_volume.sent_kib, peer_volume.received_kib]
         };
-        let (before, after) = (of(&before[side]), of(&after[side]));
+        let before = of(&before[side]);
+        let after = of(&after[side]);
         [0, 1, 2, 3].map(|index| after[index] - before[index])
     };
     assert_eq!(counted(0), [400 + 1024, 8, 400 + 1024, 0]);

@@ -56,8 +56,10 @@ fn connect() -> (End, End) {
 fn stream_decrypts_records_that_span_its_receives() {
     let expected: Vec<u8> = (0..700_000_u32).map(|at| (at % 251) as u8).collect();
     for aligns_plaintext in [false, true] {
-        let ((client, server), (near, far)) = (connect(), shimai_io::unix::pair().unwrap());
-        let (pool, mut ring) = (BufferPool::new(), Ring::new(8).unwrap());
+        let (client, server) = connect();
+        let (near, far) = shimai_io::unix::pair().unwrap();
+        let pool = BufferPool::new();
+        let mut ring = Ring::new(8).unwrap();
         let mut sender = Stream::new(near.into(), Inbox::small(&pool, Framing::Opaque));
         let mut receiver = Stream::new(far.into(), Inbox::small(&pool, Framing::Opaque));
         sender.start_tls(client.0.connection);
@@ -68,7 +70,8 @@ fn stream_decrypts_records_that_span_its_receives() {
         sender.outbox().push(expected.clone().into());
         let mut received = Vec::<u8>::new();
         while received.len() < expected.len() {
-            let (mut completions, mut pieces) = (Vec::new(), Vec::<Bytes>::new());
+            let mut completions = Vec::new();
+            let mut pieces = Vec::<Bytes>::new();
             sender.pump(Instant::default(), false, (Tag::Ignored, Tag::PeerSend(1)), &mut ring).unwrap();
             receiver.pump(Instant::default(), true, (Tag::PeerReceive(2), Tag::Ignored), &mut ring).unwrap();
             ring.submit_and_wait(None).unwrap();
@@ -95,7 +98,8 @@ proptest! {
         sizes in prop::collection::vec(prop::sample::select(vec![0, 1, 512, 4096, RECORD_BYTES - 3, 70_000]), 1..4),
         updates_keys in any::<bool>(),
     ) {
-        let ((mut sender, mut receiver), mut expected) = (connect(), Vec::<u8>::new());
+        let (mut sender, mut receiver) = connect();
+        let mut expected = Vec::<u8>::new();
         for (number, size) in sizes.iter().cycle().take(count).enumerate() {
             let payload: Vec<u8> = (0..*size).map(|at| ((at + number) % 251) as u8).collect();
             expected.extend_from_slice(b"abc");

@@ -152,7 +152,8 @@ fn changes_on_both_nodes_are_a_split_brain() {
 #[test]
 fn split_brain_persists_when_the_resolving_resync_start_is_lost() {
     case([A, B, 0, 0], [C, B + OFFSET, E, F], Strategy::SplitBrainRecoverable, Rule::PeerStartedSolving);
-    let (split, solving) = ([A, B, 0, 0], [C, B + OFFSET, B, D]);
+    let split = [A, B, 0, 0];
+    let solving = [C, B + OFFSET, B, D];
     let verdict = case(split, solving, Strategy::SplitBrainRecoverable, Rule::PeerStartedSolving);
     assert_eq!(verdict.repair, Some(Repair::PeerStart(GenerationId(B))));
     let verdict = case(solving, split, Strategy::SplitBrainRecoverable, Rule::SelfStartedSolving);
@@ -231,7 +232,8 @@ fn repair_gives_the_same_tuple_on_both_nodes() {
         let mut set = GenerationSet { current: GenerationId(ids[0]), ..GenerationSet::default() };
         set.bitmap[0] = GenerationId(ids[1]);
         set.history[..2].copy_from_slice(&[GenerationId(ids[2]), GenerationId(ids[3])]);
-        let (mut copy, untouched) = (tuple(ids), set.clone());
+        let mut copy = tuple(ids);
+        let untouched = set.clone();
         own_repair.apply(&mut set, 0, HistoryRules::V08, &mut Tuple::default());
         peer_repair.apply(&mut untouched.clone(), 0, HistoryRules::V08, &mut copy);
         assert_eq!(tuple_of(&set, 0), copy);

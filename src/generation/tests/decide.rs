@@ -109,9 +109,11 @@ fn discard_my_data_on_one_node_resolves_a_split_brain() {
 #[test]
 fn policies_solve_a_split_brain_without_primaries() {
     let (own, peer) = split();
-    let (changed, unchanged) = (Tuple { changed_blocks: 9, ..own }, Tuple { changed_blocks: 2, ..peer });
+    let changed = Tuple { changed_blocks: 9, ..own };
+    let unchanged = Tuple { changed_blocks: 2, ..peer };
     let early = Tuple { bitmap: peer.bitmap.with_primary_flag(true), ..peer };
-    let (source, target) = (Outcome::Source { full: false }, Outcome::Target { full: false });
+    let source = Outcome::Source { full: false };
+    let target = Outcome::Target { full: false };
     let refused = Outcome::Refuse(RefuseReason::SplitBrain);
     for (policy, own, peer, outcome) in [
         (AfterSplitBrain0::DiscardLeastChanges, changed, unchanged, source),
@@ -137,9 +139,11 @@ fn policies_respect_the_primary() {
     let decide_with = |context, one, none| {
         decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, context, Policies { one, none, ..Policies::default() })
     };
-    let (source, target) = (Outcome::Source { full: false }, Outcome::Target { full: false });
+    let source = Outcome::Source { full: false };
+    let target = Outcome::Target { full: false };
     let refused = Outcome::Refuse(RefuseReason::SplitBrain);
-    let (local, remote) = (AfterSplitBrain0::DiscardLocal, AfterSplitBrain0::DiscardRemote);
+    let local = AfterSplitBrain0::DiscardLocal;
+    let remote = AfterSplitBrain0::DiscardRemote;
     assert_eq!(decide_with(primary(), AfterSplitBrain1::DiscardSecondary, local).outcome, source);
     assert_eq!(decide_with(secondary, AfterSplitBrain1::DiscardSecondary, remote).outcome, target);
     assert_eq!(decide_with(primary(), AfterSplitBrain1::Consensus, local).outcome, refused);
@@ -153,7 +157,8 @@ fn policies_respect_the_primary() {
 
 #[test]
 fn always_asbp_solves_by_full_resync_what_bitmaps_do_not_cover() {
-    let (own, peer) = (tuple([0xa0, 0xd0, 0xe0, 0]), tuple([0xb0, 0xf0, 0xe0, 0]));
+    let own = tuple([0xa0, 0xd0, 0xe0, 0]);
+    let peer = tuple([0xb0, 0xf0, 0xe0, 0]);
     let policies = Policies { none: AfterSplitBrain0::DiscardRemote, ..Policies::default() };
     let decision = decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, CONTEXT, policies);
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SplitBrain));
@@ -182,7 +187,8 @@ fn both_sides_decide_the_opposite() {
     for ids in ids {
         for flags in 0..8 {
             let changed_blocks = [0, 7][flags >> 2 & 1];
-            let (crashed_primary, discard_my_data) = (flags & 1 != 0, flags & 2 != 0);
+            let crashed_primary = flags & 1 != 0;
+            let discard_my_data = flags & 2 != 0;
             tuples.push(Tuple { crashed_primary, discard_my_data, changed_blocks, ..tuple(ids) });
         }
     }

@@ -95,10 +95,13 @@ fn check_table(parents: [u64; 2], always: bool, kept: fn(&str) -> &str) {
         let words: Vec<&str> = left.split_whitespace().collect();
         let [primaries, none, several, conflict, first] = words[..] else { panic!("{line}") };
         let role_conflict = role_conflict(conflict);
-        let (none, one, two) = (none_primary(none), one_primary(several), two_primaries(several));
+        let none = none_primary(none);
+        let one = one_primary(several);
+        let two = two_primaries(several);
         let policies = Policies { none, one, two, always, role_conflict };
         let role = |is_primary| if is_primary { Role::Primary } else { Role::Secondary };
-        let (we, they) = (matches!(primaries, "ours" | "both"), primaries == "both");
+        let we = matches!(primaries, "ours" | "both");
+        let they = primaries == "both";
         let cells: Vec<&str> = right.split_whitespace().collect();
         assert_eq!(cells.len(), COLUMNS.len(), "{line}");
         for (cell, (ours, theirs)) in cells.into_iter().zip(COLUMNS) {

@@ -142,7 +142,8 @@ fn a_resync_to_an_older_generation_ends_with_equal_sets() {
         source.lose_peer(0x2000);
         start_resync(&mut source, &mut target.clone());
         new_current(&mut source.set, source.peer, 0x3000, true, source.rules);
-        let (mut sent, ended) = (source.tuple(), target.set.current);
+        let mut sent = source.tuple();
+        let ended = target.set.current;
         start_resync(&mut source, &mut target);
         follow_source_start(&mut sent, ended, target.set.current);
         resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
@@ -274,7 +275,8 @@ fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
     let mut started = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     new_current(&mut started, 1, 0x2000, true, rules);
     resync_started_source(&mut started, 1, GenerationId(0x1000), rules);
-    let (mut finished, mut continued) = (started.clone(), started.clone());
+    let mut finished = started.clone();
+    let mut continued = started.clone();
     resync_finished_source(&mut finished, 1, rules);
     new_current(&mut continued, 1, 0x3000, true, rules);
     for later in [&started, &finished, &continued] {

@@ -42,7 +42,8 @@ impl Memory {
 
     /// Zero pages, made by the kernel when they are touched; a page is aligned to itself.
     fn map(capacity: usize) -> Option<NonNull<u8>> {
-        let (protection, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: no file and no address are named; a new mapping overlaps nothing.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), capacity, protection, kind, -1, 0) };
         if start == libc::MAP_FAILED { None } else { NonNull::new(start.cast()) }

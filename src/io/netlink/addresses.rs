@@ -53,7 +53,8 @@ impl Netlink {
 fn read(message: &AddressMessage) -> Option<Address> {
     let unknown = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     let mut address = Address::lasting(unknown, message.header.prefix_len, message.header.index);
-    let (mut local, mut other) = (None, None);
+    let mut local = None;
+    let mut other = None;
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Local(ip) => local = Some(*ip),

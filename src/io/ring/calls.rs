@@ -117,7 +117,8 @@ impl OpKey {
 impl InFlight {
     /// The calls that perform what is left of the operation.
     pub(super) fn main_calls(&mut self, free: &mut FreeList) -> (Call, Option<Linked>) {
-        let (done, pinned) = (self.done, &mut self.pinned);
+        let done = self.done;
+        let pinned = &mut self.pinned;
         let call = match &mut self.operation {
             Operation::WriteAt { .. } => return self.write_calls(free),
             Operation::WriteZeroes { offset, .. } => {
@@ -145,7 +146,8 @@ impl InFlight {
                 Call::Socket(SocketCall::Recv { start: chunk.tail(), len })
             }
             Operation::RecvMsg { chunks, layout, .. } => {
-                let (pinned, mut len) = (pinned.get_or_insert_with(|| free.take()), 0);
+                let pinned = pinned.get_or_insert_with(|| free.take());
+                let mut len = 0;
                 pinned.set_vectors(scatter(chunks, layout).inspect(|vector| len += vector.iov_len));
                 Call::Socket(SocketCall::RecvMsg { header: pinned.header(), len })
             }

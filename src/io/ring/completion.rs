@@ -46,14 +46,17 @@ impl InFlight {
                 self.on_transferred(count, total as u64)
             }
             Operation::WriteAt { pieces, durable, .. } => {
-                let (total, durable) = (pieces.len(), *durable);
+                let total = pieces.len();
+                let durable = *durable;
                 match self.on_transferred(count, total as u64) {
                     Step::Finished(Ok(_)) if durable && !self.is_dsync_write() => self.on_written_durably(),
                     step => step,
                 }
             }
             Operation::WriteZeroes { file, offset, len, .. } => {
-                let (file, range, total) = (file.clone(), *offset..*offset + *len, *len);
+                let file = file.clone();
+                let range = *offset..*offset + *len;
+                let total = *len;
                 let count = match self.zero_part() {
                     (ZeroMethod::OverwriteData, _) => return Step::Offload(Job::OverwriteData { file, range }),
                     (ZeroMethod::FillUnwritten, _) => return Step::Offload(Job::FillUnwritten { file, range }),

@@ -132,7 +132,8 @@ mod tests {
             helper.submit(key, job()).unwrap_err();
             helper.add_reserve().unwrap();
             helper.submit(key, job()).unwrap();
-            let (mut results, deadline) = (Vec::new(), clock::now() + Duration::from_secs(60));
+            let mut results = Vec::new();
+            let deadline = clock::now() + Duration::from_secs(60);
             while results.is_empty() && clock::now() < deadline {
                 clock::pause(Duration::from_millis(5));
                 helper.drain(&mut results);

@@ -238,7 +238,8 @@ impl Ring {
     /// # Errors
     /// The range is invalid, or the ring is full.
     pub fn fill_unwritten(&mut self, file: Descriptor, range: Range<u64>, tag: u64) -> Result<OpKey, RingError> {
-        let (offset, len) = (range.start, range.end.saturating_sub(range.start));
+        let offset = range.start;
+        let len = range.end.saturating_sub(range.start);
         let operation = Operation::WriteZeroes { file, offset, len, may_unmap: false };
         self.insert(operation, tag, |flight| flight.zero_method = ZeroMethod::FillUnwritten).map_err(|it| it.reason)
     }

@@ -87,7 +87,8 @@ impl Fixture {
     }
 
     fn read(&mut self, file: &BlockFile, offset: u64, len: usize) -> Result<AlignedBuffer, RingError> {
-        let (file, buffer) = (file.descriptor().clone(), self.pool.take(len));
+        let file = file.descriptor().clone();
+        let buffer = self.pool.take(len);
         let completion = self.perform(Operation::ReadAt { file, offset, buffer });
         let Operation::ReadAt { buffer, .. } = completion.operation else { panic!("another operation came back") };
         completion.result.map(|_| buffer)
@@ -147,7 +148,8 @@ fn written_data_reads_back_on_every_kind_of_file() {
 fn more_pieces_than_one_call_takes_are_written_in_several() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, false);
         let bytes = fixture.pattern(100 * 2500, 9);
         let mut pieces: Vec<Bytes> = (0..2500).map(|index| bytes.slice(index * 100..(index + 1) * 100)).collect();
         pieces.insert(700, Bytes::new());
@@ -160,7 +162,8 @@ fn more_pieces_than_one_call_takes_are_written_in_several() {
 fn unaligned_direct_io_is_refused_and_the_operation_returned() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, true));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, true);
         if !file.is_direct() {
             return report_missing("a file system that bypasses the page cache, in TMPDIR");
         }
@@ -194,7 +197,8 @@ fn read_past_the_end_reports_the_bytes_transferred() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
         for direct in [false, true] {
-            let (mut fixture, file) = (Fixture::new(backend), store(&directory, direct));
+            let mut fixture = Fixture::new(backend);
+            let file = store(&directory, direct);
             match fixture.read(&file, SIZE - 4096, 8192) {
                 Err(RingError::ShortTransfer { done: 4096, wanted: 8192, .. }) => (),
                 other => panic!("{other:?}"),
@@ -207,8 +211,10 @@ fn read_past_the_end_reports_the_bytes_transferred() {
 fn zeroed_punched_and_discarded_ranges_read_as_zeroes() {
     on_each_backend(|backend| {
         for directory in [tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap()] {
-            let (mut fixture, file) = (Fixture::new(backend), store(&directory, true));
-            let (offset, len) = (1 << 20, 3 << 20);
+            let mut fixture = Fixture::new(backend);
+            let file = store(&directory, true);
+            let offset = 1 << 20;
+            let len = 3 << 20;
             for kind in 0..4 {
                 let bytes = fixture.pattern(4 << 20, 5);
                 fixture.write(&file, offset, bytes.clone(), false).result.unwrap();
@@ -232,11 +238,13 @@ fn zeroed_punched_and_discarded_ranges_read_as_zeroes() {
 fn a_small_queue_carries_many_operations() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, true));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, true);
         fixture.ring = backend.ring(2);
         fixture.ring.register(file.descriptor()).unwrap();
         for index in 0..300u64 {
-            let (pieces, file) = (fixture.pattern(4096, index as u8).into(), file.descriptor().clone());
+            let pieces = fixture.pattern(4096, index as u8).into();
+            let file = file.descriptor().clone();
             let durable = index % 10 == 0;
             fixture
                 .ring
@@ -259,7 +267,8 @@ fn a_small_queue_carries_many_operations() {
 fn a_registered_file_keeps_its_lock_until_it_is_unregistered() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, false);
         file.lock().unwrap();
         assert!(fixture.ring.register(file.descriptor()).unwrap());
         assert!(fixture.ring.register(file.descriptor()).unwrap(), "registering twice is harmless");
@@ -305,7 +314,8 @@ fn a_receive_scatters_headers_away_so_that_payloads_land_aligned() {
     on_each_backend(|backend| {
         let (socket, peer) = pair();
         let mut fixture = Fixture::new(backend);
-        let (first, second) = (fixture.pattern(4096, 1), fixture.pattern(4096, 2));
+        let first = fixture.pattern(4096, 1);
+        let second = fixture.pattern(4096, 2);
         let mut stream = first.to_vec();
         stream.extend([b'h'; 28]);
         stream.extend_from_slice(&second);
@@ -559,7 +569,8 @@ fn an_operation_in_the_backlog_can_be_cancelled() {
 fn a_shutdown_wakes_a_receive_and_close_ends_the_connection() {
     on_each_backend(|backend| {
         let (ours, theirs) = unix::pair().unwrap();
-        let (socket, duplicate): (Descriptor, OwnedFd) = (ours.try_clone().unwrap().into(), ours);
+        let socket: Descriptor = ours.try_clone().unwrap().into();
+        let duplicate: OwnedFd = ours;
         let mut fixture = Fixture::new(backend);
         let chunk = fixture.pool.chunk();
         fixture.ring.push(Operation::Recv { socket: socket.clone(), chunk, len: 10 }).unwrap();
@@ -681,7 +692,8 @@ fn a_durable_write_ends_only_after_a_sync_that_followed_all_of_it() {
 fn the_helper_thread_answers_through_the_ring() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, false);
         for generation in 100..103 {
             let file = file.descriptor().clone();
             let operation = Operation::Discard { file: file.clone(), offset: 0, len: 4096 };
@@ -735,7 +747,8 @@ fn quiet_send_delivers_all_bytes_without_ending_or_prolonging_a_wait() {
         use std::io::{Read, Write};
         // The send fits the socket buffer, fits partly, or finds it full.
         for (bytes, is_full) in [(10, false), (4 << 20, false), (10, true)] {
-            let (mut fixture, (mut near, mut far)) = (Fixture::new(backend), UnixStream::pair().unwrap());
+            let mut fixture = Fixture::new(backend);
+            let (mut near, mut far) = UnixStream::pair().unwrap();
             let mut expected = Vec::new();
             near.set_nonblocking(true).unwrap();
             while is_full && near.write(&[0]).is_ok() {
@@ -746,7 +759,8 @@ fn quiet_send_delivers_all_bytes_without_ending_or_prolonging_a_wait() {
             expected.extend(&sent);
             fixture.ring.send_quietly(OwnedFd::from(near).into(), sent.into(), 1).unwrap();
             fixture.ring.push_tagged(Operation::Timeout { after: DELAY }, 2).unwrap();
-            let (mut completions, started_at) = (Vec::new(), std::time::Instant::now());
+            let mut completions = Vec::new();
+            let started_at = std::time::Instant::now();
             fixture.ring.submit_and_wait(Some(TIMEOUT)).unwrap();
             // io_uring can end the wait when the timer expires and post its completion later, so the clock shows what ended it.
             let waited = started_at.elapsed();

@@ -279,7 +279,8 @@ fn exchange<T: Copy + Default>(opcode: u32, id: u32, argument: u64, buffer: Opti
     let no_queue = u16::MAX.to_ne_bytes();
     let fields: [&[u8]; 5] =
         [&id.to_ne_bytes(), &no_queue, &bytes.to_ne_bytes(), &address.to_ne_bytes(), &argument.to_ne_bytes()];
-    let (fields, mut command) = (fields.concat(), [0; 80]);
+    let fields = fields.concat();
+    let mut command = [0; 80];
     command[..fields.len()].copy_from_slice(&fields);
     let entry = opcode::UringCmd80::new(Fd(control.as_raw_fd()), opcode).cmd(command).build();
     // SAFETY: the entry names `memory` with its size, and that stays allocated until the completion.

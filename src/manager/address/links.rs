@@ -52,7 +52,8 @@ impl Links {
     /// Fails unless each address has an interface with a carrier, and no other program has added it on this node.
     pub fn check(&self, parameters: &VipParameters) -> Result<(), LinkFault> {
         parameters.places(&self.0)?.into_iter().try_for_each(|place| {
-            let (address, interface) = (place.address, place.interface);
+            let address = place.address;
+            let interface = place.interface;
             if let Some(other) = self.0.iter().find(|it| it.networks.iter().any(|(own, _)| *own == address)) {
                 return Err(LinkFault::Foreign { address, interface: other.name.clone() });
             }
@@ -94,7 +95,8 @@ pub async fn retry_when_links_return(manager: Weak<Manager>) {
 
 /// Returns whether the failure was cleared.
 async fn retry(manager: &Manager, service: String, link_age: Duration) -> bool {
-    let (state, node) = (manager.consensus().latest(), manager.consensus().node().to_owned());
+    let state = manager.consensus().latest();
+    let node = manager.consensus().node().to_owned();
     let decide = move || or_empty(|| retry_after_link_return(&state, (&service, &node), link_age, now()));
     let Ok(Some(report)) = spawn_blocking(decide).await else { return false };
     tracing::info!("the link of a virtual IP has returned, so its failed start is cleared");

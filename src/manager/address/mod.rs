@@ -95,20 +95,23 @@ impl Addresses {
     ///
     /// Dropping the future does not cancel the start; [`Addresses::stop`] does.
     pub async fn start(&self, service: &str, parameters: &VipParameters, lease: Lease) -> OcfResult {
-        let (service, parameters) = (service.to_owned(), parameters.clone());
+        let service = service.to_owned();
+        let parameters = parameters.clone();
         self.send_request(|reply| AddressRequest::Start { service, parameters, lease, reply }).await
     }
 
     /// Removes the addresses of a service.
     pub async fn stop(&self, service: &str, parameters: &VipParameters) -> OcfResult {
-        let (service, parameters) = (service.to_owned(), parameters.clone());
+        let service = service.to_owned();
+        let parameters = parameters.clone();
         self.send_request(|reply| AddressRequest::Stop { service, parameters, reply }).await
     }
 
     /// Checks that the addresses are on the right interfaces and reachable. After a report of "stopped" the task never
     /// restores them, so the caller may start them elsewhere.
     pub async fn monitor(&self, service: &str, parameters: &VipParameters) -> OcfResult {
-        let (service, parameters) = (service.to_owned(), parameters.clone());
+        let service = service.to_owned();
+        let parameters = parameters.clone();
         self.send_request(|reply| AddressRequest::Monitor { service, parameters, reply }).await
     }
 

@@ -79,7 +79,8 @@ impl AgentHost {
 
     async fn end_by(&self, evidence: Evidence, service: &str) -> io::Result<()> {
         let search = async || {
-            let (host, service) = (self.clone(), service.to_owned());
+            let host = self.clone();
+            let service = service.to_owned();
             spawn_blocking(move || host.open_leftovers(evidence, &service)).await.map_err(io::Error::other)?
         };
         let mut left = search().await?;

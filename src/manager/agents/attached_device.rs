@@ -114,7 +114,8 @@ impl AttachedDevice {
 
     /// Like [`Self::create`], with another file name for the link.
     pub async fn create_as(&self, name: &str) -> Result<(), AttachError> {
-        let (disk, link) = (self.disk(), Path::new(LINK_DIRECTORY).join(name));
+        let disk = self.disk();
+        let link = Path::new(LINK_DIRECTORY).join(name);
         self.discard().await?;
         if let Some(other) =
             local_devices(&disk.run_dir).map_err(Unknown)?.into_iter().find(|it| it.resource == disk.resource)

@@ -92,7 +92,9 @@ impl CallTimer {
         mut count: impl FnMut() -> Option<u64>,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let (mut work, mut completed, mut since) = (pin!(work), count(), Instant::now());
+        let mut work = pin!(work);
+        let mut completed = count();
+        let mut since = Instant::now();
         loop {
             if let Ok(result) = timeout(CHECK_INTERVAL, &mut work).await {
                 return Some(result);

@@ -29,7 +29,8 @@ pub fn guard_devices(run_dir: &Path, limit: Duration) -> io::Result<()> {
     std::fs::read_dir(run_dir)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         // The first process of a container gets only the signals that it handles.
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         tokio::select! {
             result = watch(run_dir, limit) => result.map(|never| match never {}),
             _ = terminate.recv() => Ok(()),
@@ -44,7 +45,8 @@ async fn watch(run_dir: &Path, limit: Duration) -> io::Result<Infallible> {
     loop {
         let earlier = std::mem::take(&mut waiting_since);
         for device in unserved_devices(run_dir).await? {
-            let (key, path) = ((device.token, device.daemon), device.path());
+            let key = (device.token, device.daemon);
+            let path = device.path();
             let since: Instant = earlier.get(&key).copied().unwrap_or_else(Instant::now);
             waiting_since.insert(key, since);
             if since.elapsed() >= limit
@@ -103,7 +105,8 @@ mod tests {
     #[tokio::test]
     async fn device_waits_until_a_running_daemon_has_taken_it_over() {
         let dir = tempfile::tempdir().unwrap();
-        let (left, taken) = (create(dir.path(), "left", 1), create(dir.path(), "taken", 2));
+        let left = create(dir.path(), "left", 1);
+        let taken = create(dir.path(), "taken", 2);
         assert_eq!(unserved_devices(dir.path()).await.unwrap().len(), 2);
         shimai_io::task::spawn(serve_only(UnixListener::bind(dir.path().join(DEVICE_SOCKET)).unwrap(), taken.token));
         assert_eq!(unserved_devices(dir.path()).await.unwrap(), [left]);

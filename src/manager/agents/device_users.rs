@@ -185,7 +185,8 @@ impl DeviceTree {
 
     /// Lists the users, except for the mount at `expected` and the copies of it that other namespaces have inherited.
     pub(super) fn users(&self, expected: Option<&MountLocation>) -> Result<BTreeSet<DeviceUser>, Unknown> {
-        let (mut users, mut found) = (BTreeSet::new(), Vec::<MountEntry>::new());
+        let mut users = BTreeSet::new();
+        let mut found = Vec::<MountEntry>::new();
         for (pid, table) in mount_tables()? {
             for mount in table.iter().filter(|mount| self.has(mount)) {
                 let is_nested = table.iter().any(|parent| parent.id == mount.parent && self.has(parent));

@@ -262,7 +262,8 @@ impl VolumeDisk {
         let created = create_state_directory(&self.file).and_then(|()| fs::write(&self.file, ""));
         created.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
-        let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());
+        let file = self.file.to_string_lossy();
+        let log_name = log.to_string_lossy();
         let size_limit = self.size_limit(limit / 3).await;
         let suffix = if size_limit.is_some() { GROWABLE } else { "" };
         let uri = format!("nbd+unix:///{}{suffix}?socket={}", self.export, self.socket.display());

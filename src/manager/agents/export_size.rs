@@ -91,7 +91,8 @@ async fn read_info(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<ExportIn
     loop {
         // The magic and the option.
         stream.read_exact(&mut [0; 12]).await?;
-        let (kind, bytes) = (stream.read_u32().await?, stream.read_u32().await?);
+        let kind = stream.read_u32().await?;
+        let bytes = stream.read_u32().await?;
         let mut data = vec![0; bytes.min(REPLY_BYTES_MAX) as usize];
         stream.read_exact(&mut data).await?;
         match (kind, data.as_slice()) {

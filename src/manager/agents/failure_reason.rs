@@ -15,7 +15,8 @@ pub(super) fn complete(call: &AgentCall, result: AgentResult, used: Duration, ou
         return result;
     }
     let reason = if result.reason.is_empty() { output.unwrap_or_default() } else { result.reason };
-    let (seconds, limit) = (used.as_secs(), call.timeout.as_secs());
+    let seconds = used.as_secs();
+    let limit = call.timeout.as_secs();
     let reason = match reason {
         _ if used < SLOW_ACTION_AGE => reason,
         _ if reason.is_empty() => format!("it ran for {seconds} s, and its limit is {limit} s"),

@@ -68,7 +68,8 @@ impl MountedFileSystem {
     /// # Errors
     /// The device, the mount table or the run directory is not accessible.
     pub async fn find(run_dir: &Path, volume: &str) -> Result<Option<Self>, FreezeError> {
-        let (run_dir, volume) = (run_dir.to_owned(), volume.to_owned());
+        let run_dir = run_dir.to_owned();
+        let volume = volume.to_owned();
         let find = move || -> Result<Option<Self>, FreezeError> {
             let Some((device, directory)) = mounted_at(&run_dir, &volume).map_err(io::Error::from)? else {
                 return Ok(None);

@@ -122,7 +122,8 @@ impl Helper {
             None
         };
         ours.set_nonblocking(true)?;
-        let (mut socket, line) = (UnixStream::from_std(ours)?, serde_json::to_string(request)? + "\n");
+        let mut socket = UnixStream::from_std(ours)?;
+        let line = serde_json::to_string(request)? + "\n";
         // This fails only if the helper has been killed, which its reply then shows.
         let _ = socket.write_all(line.as_bytes()).await;
         Ok(Self { socket: BufReader::new(socket), _child: child, _running: running })

@@ -112,7 +112,9 @@ async fn run(
         return AgentResult::because(code::NOT_CONFIGURED, words);
     }
     let may_mkfs = parameter("mkfs").is_some_and(|value| matches!(value, "true" | "yes" | "on" | "1"));
-    let (kind, options, owner) = (parameter("fstype"), parameter("options"), parameter("owner"));
+    let kind = parameter("fstype");
+    let options = parameter("options");
+    let owner = parameter("owner");
     if may_mkfs && kind.is_none() {
         return AgentResult::because(code::NOT_CONFIGURED, "mkfs=true needs the parameter \"fstype\"");
     }
@@ -206,7 +208,8 @@ impl MountParameters<'_> {
     /// The failure for a volume that has another file system than `fstype`, for example after a rollback. The message of `mount`
     /// does not distinguish that from damage.
     async fn other_type_error(&self, service: &str) -> Option<AgentResult> {
-        let (volume, kind) = (&self.disk?.resource, self.kind?);
+        let volume = &self.disk?.resource;
+        let kind = self.kind?;
         let Ok(VolumeContents::Signature(found)) = device_contents(Path::new(self.device), self.timer.left()).await
         else {
             return None;
@@ -262,7 +265,8 @@ impl MountParameters<'_> {
         if checked.code.is_some_and(|exit| exit <= FSCK_REPAIRED) {
             return Ok(());
         }
-        let (volume, reason) = (self.disk.map_or("", |disk| disk.resource.as_str()), checked.reason);
+        let volume = self.disk.map_or("", |disk| disk.resource.as_str());
+        let reason = checked.reason;
         let text = format!(
             "the file system of {volume} is damaged, and `e2fsck -p` has not repaired it ({reason}); take a snapshot, \
              run `shimai attach-device {volume}` on the Primary, and run e2fsck on that device"
@@ -329,7 +333,8 @@ impl MountParameters<'_> {
             syncs: !mounted.is_read_only,
             writes: !mounted.is_read_only && depth >= WRITE_DEPTH,
         };
-        let (directory, limit) = (self.directory.display(), call.timeout);
+        let directory = self.directory.display();
+        let limit = call.timeout;
         match self.timer.wait(source, helper::run(request)).await {
             Some(Ok(_)) => AgentResult::of(code::OK),
             Some(Err(reason)) => {

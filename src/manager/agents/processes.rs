@@ -90,7 +90,8 @@ impl AgentHost {
         for _ in 0..KILLS_MAX {
             // Kill the cgroup first: reading the environment of a process that is blocked on a dead disk may hang.
             self.cgroup(&call.service).inspect(Cgroup::kill);
-            let (host, service) = (self.clone(), call.service.clone());
+            let host = self.clone();
+            let service = call.service.clone();
             let found = spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
             left = found.map_err(|it| it.to_string())?;
             if left.is_empty() {

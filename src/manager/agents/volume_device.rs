@@ -58,7 +58,9 @@ impl VolumeDisk {
 
     /// Asks the daemon to choose the front end and to create the device.
     pub(super) async fn request_device(&self, link: Option<&Path>, limit: Duration) -> Result<Attached, AgentResult> {
-        let (resource, export, link) = (self.resource.clone(), self.export.clone(), link.map(Path::to_owned));
+        let resource = self.resource.clone();
+        let export = self.export.clone();
+        let link = link.map(Path::to_owned);
         let target = DeviceTarget { resource, volume: self.volume, export, link };
         let request = DeviceRequest::Attach { record: self.record(), target, front_end: self.wanted_front_end()? };
         match ask(&self.run_dir, &request, limit).await.map_err(|error| unanswered(&error))? {
@@ -171,7 +173,8 @@ impl VolumeDisk {
     }
 
     fn has_failed(&self) -> AgentResult {
-        let (resource, volume) = (&self.resource, self.volume);
+        let resource = &self.resource;
+        let volume = self.volume;
         let text = format!("the block device of {resource}/{volume} has failed; unmount it and attach it again");
         AgentResult::because(code::FAILED, text)
     }

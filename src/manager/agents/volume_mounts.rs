@@ -23,7 +23,8 @@ const PROBING_PROCESSES: [&str; 3] = [HELPER_NAME, "systemd-udevd", "(udev-worke
 /// # Errors
 /// The users are unknown, because the search has failed, or has not ended within a few seconds.
 pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUser>, UsersError> {
-    let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
+    let run_dir = run_dir.to_owned();
+    let resource = resource.to_owned();
     search(move || {
         let managed = mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
         let table = mounts()?;
@@ -41,7 +42,8 @@ pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUs
 
 /// Writes the dirty pages of a resource's local block devices, and of their file systems in all mount namespaces.
 pub(crate) async fn flush_volume(run_dir: &Path, resource: &str) -> Result<(), AttachError> {
-    let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
+    let run_dir = run_dir.to_owned();
+    let resource = resource.to_owned();
     let found = search(move || {
         let managed = mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
         let mut found = Vec::new();

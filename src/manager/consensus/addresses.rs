@@ -37,7 +37,8 @@ impl NewAddresses {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), StoreError> {
-        let (path, text) = (dir.join(FILE), serde_json::to_vec(self).expect("its keys are strings"));
+        let path = dir.join(FILE);
+        let text = serde_json::to_vec(self).expect("its keys are strings");
         let written = if self.0.is_empty() { remove(&path) } else { replace(&path, &text) };
         written.map_err(StoreError::at(&path, "write"))
     }
@@ -98,7 +99,8 @@ impl Inner {
         let mut addresses = self.channels.new_addresses.subscribe();
         while addresses.wait_for(|it| !it.0.is_empty()).await.is_ok() {
             self.announce_addresses().await;
-            let (inner, state) = (Arc::clone(&self), self.state.current());
+            let inner = Arc::clone(&self);
+            let state = self.state.current();
             if state.start_of(&self.node) == Some(self.incarnation) {
                 // After a failure, the next pass tries again.
                 let _ =
@@ -139,7 +141,8 @@ mod tests {
         std::fs::write(dir.path().join(FILE), r#"{"a":["10.0.1.1:7780"],"gone":["10.0.1.2:7780"]}"#).unwrap();
         let [old, new] = ["10.0.0.1:7780", "10.0.1.1:7780"].map(|text| text.parse::<SocketAddr>().unwrap());
         let members = |addresses| {
-            let (kind, fingerprint) = (MemberKind::Node, String::new());
+            let kind = MemberKind::Node;
+            let fingerprint = String::new();
             BTreeMap::from([("a".to_owned(), Member { number: 1, kind, addresses, fingerprint, incarnation: None })])
         };
         let mut addresses = NewAddresses::read(dir.path());

@@ -47,7 +47,8 @@ mod tests {
 
     /// The pause in milliseconds after a vote in each of these terms.
     fn pauses(terms: &[u64], jitter: u8) -> Vec<u128> {
-        let (mut backoff, now) = (ElectionBackoff::default(), Instant::default());
+        let mut backoff = ElectionBackoff::default();
+        let now = Instant::default();
         let pause = |term: &u64| {
             backoff.on_vote(now, Vote::new(*term, 1), Duration::from_millis(300), jitter);
             backoff.until.since(now).as_millis()

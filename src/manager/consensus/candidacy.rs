@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn outdated_rival_is_forgotten_at_the_next_election() {
-        let (candidacy, rival) = (Candidacy::default(), Vote::new(9, 2));
+        let candidacy = Candidacy::default();
+        let rival = Vote::new(9, 2);
         candidacy.on_request(4, Instant::default());
         candidacy.on_outdated_rival(4, rival);
         assert!(candidacy.is_outdated_rival(rival) && !candidacy.is_outdated_rival(Vote::new(9, 3)));
@@ -84,7 +85,9 @@ mod tests {
 
     #[test]
     fn votes_count_only_for_their_own_term() {
-        let (candidacy, start, entry) = (Candidacy::default(), Instant::default(), LogId::default());
+        let candidacy = Candidacy::default();
+        let start = Instant::default();
+        let entry = LogId::default();
         candidacy.on_request(4, start);
         candidacy.on_request(4, start + Duration::from_secs(1));
         candidacy.on_granted(4, 2, entry);

@@ -24,7 +24,8 @@ const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(2);
 impl Inner {
     /// Closes the connections that this member does not need, and opens those that it needs again.
     pub(super) async fn prune_connections(self: Arc<Self>) {
-        let (mut states, mut roles) = (self.state.clone(), self.raft.server_metrics());
+        let mut states = self.state.clone();
+        let mut roles = self.raft.server_metrics();
         let mut optional = BTreeSet::new();
         while !optional.is_empty() || states.wait_for(|state| state.catalog.voters_max.is_some()).await.is_ok() {
             let core: BTreeSet<u64> = {
@@ -65,9 +66,12 @@ mod tests {
 
     #[test]
     fn only_online_learners_under_a_limit_need_no_connection_to_each_other() {
-        let (mut state, core) = (ClusterState::default(), BTreeSet::from([1, 2, 3]));
+        let mut state = ClusterState::default();
+        let core = BTreeSet::from([1, 2, 3]);
         for (number, name) in (1..=6).zip('a'..) {
-            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             state.members.insert(name.into(), Member { number, kind, addresses, fingerprint, incarnation: None });
             state.status.nodes.insert(name.into(), NodeStatus { is_member: name != 'f', ..NodeStatus::default() });
         }

@@ -68,7 +68,8 @@ impl Inner {
         if self.channels.leadership.current().leader.as_deref() != Some(caller) || !self.is_verified() {
             return;
         }
-        let (mut leadership, timing) = (self.channels.leadership.subscribe(), self.settings.timing);
+        let mut leadership = self.channels.leadership.subscribe();
+        let timing = self.settings.timing;
         let _ = self.raft.trigger().elect().await;
         let limit = self.farthest_voter() + timing.election.1 + timing.heartbeat;
         let _ = timeout(limit, async { leadership.wait_for(|it| it.is_ours()).await.is_ok() }).await;

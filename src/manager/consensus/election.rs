@@ -107,10 +107,13 @@ impl Inner {
     pub(super) async fn control_elections(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let RaftTiming { heartbeat, election, .. } = self.settings.timing;
-        let (mut published_at, mut pause) = (clock::now(), heartbeat);
+        let mut published_at = clock::now();
+        let mut pause = heartbeat;
         let mut leadership = self.channels.leadership.subscribe();
-        let (mut vote, mut voted_at) = (metrics.current().vote, None);
-        let (mut leaderless_since, mut backoff) = (None, ElectionBackoff::default());
+        let mut vote = metrics.current().vote;
+        let mut voted_at = None;
+        let mut leaderless_since = None;
+        let mut backoff = ElectionBackoff::default();
         let mut leading_since = None;
         loop {
             // Raft publishes metrics on every tick, unless it is waiting for its disk.
@@ -172,9 +175,13 @@ impl Inner {
 
     /// Whether this member may start an election now. `voted_at` is when it voted in an election that is still open.
     fn may_campaign(&self, sets: &[BTreeSet<u64>], leaderless_since: Instant, voted_at: Option<Instant>) -> bool {
-        let (now, peers, round_trips) = (clock::now(), self.transport.peers(), self.transport.round_trips());
-        let (state, voters) = (self.state.current(), ballots::count(sets.iter().flatten().copied()));
-        let (mut leaderless, mut has_nearer_peer) = (BTreeMap::new(), false);
+        let now = clock::now();
+        let peers = self.transport.peers();
+        let round_trips = self.transport.round_trips();
+        let state = self.state.current();
+        let voters = ballots::count(sets.iter().flatten().copied());
+        let mut leaderless = BTreeMap::new();
+        let mut has_nearer_peer = false;
         for (name, member) in state.members.iter().filter(|(_, member)| voters.contains_key(&member.number)) {
             if let Some(peer) = peers.get(name).filter(|peer| peer.is_leaderless()) {
                 leaderless.insert(member.number, round_trips.get(&member.number).copied().unwrap_or_default());

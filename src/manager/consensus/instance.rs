@@ -62,7 +62,8 @@ impl RaftInstance {
             channels.streams.clone(),
         )?;
         let transport = Arc::new(transport);
-        let (state, index) = (machine.state(), machine.index());
+        let state = machine.state();
+        let index = machine.index();
         let (members, directory) = watch::channel(BTreeMap::new());
         let is_suspended = Arc::<AtomicBool>::default();
         let network = Network {
@@ -152,7 +153,8 @@ impl Inner {
         let mut state = self.state.clone();
         let mut new_addresses = self.channels.new_addresses.subscribe();
         new_addresses.mark_changed();
-        let (mut known, mut has_caught_up) = (members.current(), false);
+        let mut known = members.current();
+        let mut has_caught_up = false;
         let mut seen_number = None;
         loop {
             let latest = state.current_and_update();

@@ -59,7 +59,8 @@ impl Inner {
     async fn repair_files(&self) -> io::Error {
         loop {
             sleep(CHECK_INTERVAL).await;
-            let (log, machine) = (self.log.clone(), self.machine.clone());
+            let log = self.log.clone();
+            let machine = self.machine.clone();
             // The check waits for a write in progress. With two timeouts, a pause of this process does not look like a hung disk.
             let mut check = spawn_blocking(move || {
                 let _locks = KeepLocks::begin();
@@ -79,7 +80,9 @@ impl Inner {
 
     /// Keeps the configuration history within its size limit.
     pub(super) async fn trim_history(self: Arc<Self>) {
-        let (mut states, mut sizes, mut trimmed) = (self.state.clone(), BTreeMap::new(), 0);
+        let mut states = self.state.clone();
+        let mut sizes = BTreeMap::new();
+        let mut trimmed = 0;
         loop {
             let Ok(state) = states.wait_for(|state| state.revision() != trimmed).await.map(|it| Arc::clone(&it)) else {
                 return;
@@ -96,7 +99,8 @@ impl Inner {
 
     /// Replaces the log with a snapshot when it is large. Raft's own policy only counts entries.
     pub(super) async fn compact_log(self: Arc<Self>) {
-        let (mut index, mut metrics) = (self.index.clone(), self.raft.metrics());
+        let mut index = self.index.clone();
+        let mut metrics = self.raft.metrics();
         while index.changed().await.is_ok() {
             let before = metrics.current().snapshot;
             if !self.log.is_large() || self.raft.trigger().snapshot().await.is_err() {

@@ -408,7 +408,8 @@ impl Consensus {
     /// Returns when a leaving member has been removed. That member no longer receives the log, so it learns this from its peers'
     /// rejections.
     pub(crate) async fn wait_for_dismissal(&self, node: &str) {
-        let (inner, mut states) = (self.inner(), self.state());
+        let inner = self.inner();
+        let mut states = self.state();
         let is_removed = async { states.wait_for(|state| !state.members.contains_key(node)).await.is_ok() };
         tokio::select! {
             true = is_removed => {}
@@ -654,8 +655,11 @@ impl Inner {
                 }
                 false => (peer.last_contact, self.transport.incarnation_of(member.number)),
             };
-            let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));
-            let (number, kind, paths) = (member.number, member.kind, peer.paths);
+            let votes = voters.get(&member.number).copied().unwrap_or(0);
+            let is_leaving = state.leaving.contains(name);
+            let number = member.number;
+            let kind = member.kind;
+            let paths = peer.paths;
             (name.clone(), MemberStatus { number, kind, votes, is_leaving, last_contact, start, paths })
         };
         state.members.iter().map(status).collect()

@@ -138,7 +138,8 @@ impl BallotClient {
         mut request: AppendEntriesRequest<Types>,
         last: LogId<u64>,
     ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
-        let (vote, before) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let before = request.prev_log_id;
         // If the follower's last entry is in this log too, it has all earlier ones.
         let stored = self.network.candidacy.last_entry(vote.leader_id().term, self.target);
         if stored > before && stored.is_some_and(|entry| self.network.log.contains(entry)) {
@@ -156,7 +157,8 @@ impl BallotClient {
             let reply = spawn(self.clone().send_entries(request));
             self.pending.push(PendingAppend { vote, before, last, reply });
         }
-        let (heartbeat, client) = (self.encode_append::<Infallible>(heartbeat)?, self.clone());
+        let heartbeat = self.encode_append::<Infallible>(heartbeat)?;
+        let client = self.clone();
         let keepalive = async {
             if is_repeated {
                 let reply = client
@@ -223,7 +225,8 @@ impl BallotClient {
         request: &InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<InstallSnapshotError>> {
-        let (vote, prev_log_id) = (request.vote, request.meta.last_log_id);
+        let vote = request.vote;
+        let prev_log_id = request.meta.last_log_id;
         if !request.done {
             return Ok(InstallSnapshotResponse { vote });
         }
@@ -250,8 +253,8 @@ impl BallotClient {
             false => Ok(()),
         };
         let node = self.node().ok_or_else(|| {
-            let (node, why) =
-                (format!("member {}", self.target), "the target member is unknown on this node".to_owned());
+            let node = format!("member {}", self.target);
+            let why = "the target member is unknown on this node".to_owned();
             unreachable(&CallError::Unreachable { node, why })
         })?;
         check_suspended(&node)?;

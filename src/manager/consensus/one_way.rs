@@ -20,7 +20,8 @@ use shimai_model::time::Instant;
 impl Consensus {
     /// Whether a renewal would keep a volume on a lost node, although an online node has an in-sync copy.
     pub(crate) fn renewal_blocks_failover(&self, renewal: &Renewal) -> bool {
-        let (inner, node) = (self.inner(), renewal.node.as_str());
+        let inner = self.inner();
+        let node = renewal.node.as_str();
         let state = inner.state.current();
         let can_fail_over = |resource: &String| {
             let mut in_sync = state.grants.record(resource).into_iter().flat_map(|record| record.counted.keys());
@@ -45,7 +46,8 @@ impl Inner {
     pub(super) fn check_one_way_members(self: &Arc<Self>, watched_since: &mut Option<Instant>) {
         let mut one_way = watched_since.map(|since| self.transport.one_way_peers(since)).unwrap_or_default();
         if !one_way.is_empty() {
-            let (state, voters) = (self.state.current(), ballots::count(self.membership().voter_ids()));
+            let state = self.state.current();
+            let voters = ballots::count(self.membership().voter_ids());
             let votes: usize = one_way.iter().filter_map(|name| voters.get(&state.members.get(name)?.number)).sum();
             if 2 * votes >= voters.values().sum::<usize>() {
                 one_way.clear();

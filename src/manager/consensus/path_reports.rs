@@ -15,8 +15,9 @@ impl Consensus {
     /// The paths to the members that have several addresses, or that this one cannot reach.
     #[must_use]
     pub fn path_reports(&self) -> PathReports {
-        let (inner, listening, links) =
-            (self.inner(), self.listening(), LazyCell::new(|| Links::read().unwrap_or_default()));
+        let inner = self.inner();
+        let listening = self.listening();
+        let links = LazyCell::new(|| Links::read().unwrap_or_default());
         let report = |member: &str, path: &PathStatus| PathReport {
             is_up: matches!(path.state, PathState::Up { .. }),
             is_expected: inner.transport.has_reached(member, path.address)

@@ -64,9 +64,11 @@ impl Inner {
     pub(super) async fn confirm(self: Arc<Self>, limit: Duration) -> Result<(), ConfirmError> {
         let deadline = Deadline::now() + limit;
         // A round may be stuck on a failed path. Another is equally valid, since it also starts after the call.
-        let (mut rounds, interval) = (JoinSet::new(), self.settings.timing.heartbeat * 5 / 4);
+        let mut rounds = JoinSet::new();
+        let interval = self.settings.timing.heartbeat * 5 / 4;
         loop {
-            let (raft, started_at) = (self.raft.clone(), clock::now());
+            let raft = self.raft.clone();
+            let started_at = clock::now();
             rounds.spawn(boxed(async move { raft.ensure_linearizable().await.map(|_| started_at) }));
             let outcome = async {
                 while let Some(round) = rounds.join_next().await {

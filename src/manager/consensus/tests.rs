@@ -56,15 +56,18 @@ impl Proxy {
         let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let passes_requests = watch::Sender::new(true);
         let passes_replies = watch::Sender::new(true);
-        let (gate, back) = (passes_requests.subscribe(), passes_replies.subscribe());
+        let gate = passes_requests.subscribe();
+        let back = passes_replies.subscribe();
         let address = new_address();
         let listener = threads.block_on(TcpListener::bind(address)).unwrap();
         threads.spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                let (gate, back) = (gate.clone(), back.clone());
+                let gate = gate.clone();
+                let back = back.clone();
                 spawn(async move {
                     let Ok(far) = TcpStream::connect(target).await else { return };
-                    let ((near_reader, near_writer), (far_reader, far_writer)) = (near.into_split(), far.into_split());
+                    let (near_reader, near_writer) = near.into_split();
+                    let (far_reader, far_writer) = far.into_split();
                     tokio::select! {
                         () = forward(near_reader, far_writer, vec![gate.clone()]) => {}
                         () = forward(far_reader, near_writer, vec![gate, back]) => {}
@@ -99,7 +102,9 @@ fn new_address() -> SocketAddr {
 
 impl Node {
     fn new(name: &'static str, kind: MemberKind) -> Self {
-        let (proxies, timing, dir) = (Vec::new(), RaftTiming::default(), tempfile::tempdir().unwrap());
+        let proxies = Vec::new();
+        let timing = RaftTiming::default();
+        let dir = tempfile::tempdir().unwrap();
         Self { name, kind, address: new_address(), proxies, timing, dir, running: None }
     }
 
@@ -113,7 +118,8 @@ impl Node {
 
     fn start(&mut self) {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (dir, listen) = (self.dir.path().to_owned(), vec![self.address]);
+        let dir = self.dir.path().to_owned();
+        let listen = vec![self.address];
         let settings = Settings { folder: dir, listen, timing: self.timing };
         let (consensus, mut calls) = runtime.block_on(Consensus::start(settings)).unwrap();
         runtime.spawn(async move {
@@ -145,7 +151,8 @@ impl Node {
         block_on(async {
             let deadline = Deadline::now() + LONG_TIMEOUT;
             while !condition(self.consensus()) {
-                let (members, leadership) = (self.consensus().members(), self.consensus().leadership().current());
+                let members = self.consensus().members();
+                let leadership = self.consensus().leadership().current();
                 assert!(
                     Deadline::now() < deadline,
                     "{}: timed out waiting for: {what}: {leadership:?} {members:#?}",
@@ -181,7 +188,9 @@ impl Node {
 }
 
 fn attribute(marker: &str) -> Entry {
-    let (node, name, value) = ("words".into(), marker.into(), Some("said".into()));
+    let node = "words".into();
+    let name = marker.into();
+    let value = Some("said".into());
     Entry::Report(Report::Attribute { node, name, value })
 }
 
@@ -330,9 +339,10 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     nodes[1].wait_for_marker("together");
     nodes[1].kill();
     nodes[0].wait("loses quorum without the other node", |consensus| !consensus.has_quorum().current());
-    let (start, leader_term) =
-        (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().current().leader_term);
-    let (mut entries, epoch) = (nodes[0].consensus().entries(), MembershipEpoch { number: 2, random: 5 });
+    let start = nodes[0].consensus().incarnation();
+    let leader_term = nodes[0].consensus().leadership().current().leader_term;
+    let mut entries = nodes[0].consensus().entries();
+    let epoch = MembershipEpoch { number: 2, random: 5 };
     // Call it twice, as a caller would after an unknown outcome.
     (0..2).for_each(|_| block_on(nodes[0].consensus().go_alone(epoch, Some("b".into()), clock::now())).unwrap());
     nodes[0].commit_marker("alone");
@@ -365,7 +375,8 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
 fn dismissed_member_is_refused() {
     let nodes = cluster(&TRIO);
     let leader = leader_of(&nodes);
-    let (gone, stays) = (nodes[leader].name, &nodes[(leader + 1) % 3]);
+    let gone = nodes[leader].name;
+    let stays = &nodes[(leader + 1) % 3];
     block_on(stays.consensus().dismiss(gone)).unwrap().unwrap();
     wait_for_voters(stays, 2);
     stays.wait("rejects the removed node", |consensus| {
@@ -386,8 +397,10 @@ fn join_refuses_a_foreign_authority_a_wrong_name_and_a_used_token() {
     let join_new =
         |token: &joining::JoinToken, newcomer: NewMember| block_on(join(joiner.dir.path(), token, &newcomer));
     // The right address, with another cluster's certificate authority.
-    let (place, authority) = (own.to_string(), foreign.to_string());
-    let (place, authority): (Vec<_>, Vec<_>) = (place.split('/').collect(), authority.split('/').collect());
+    let place = own.to_string();
+    let authority = foreign.to_string();
+    let place: Vec<_> = place.split('/').collect();
+    let authority: Vec<_> = authority.split('/').collect();
     let mixed = [&place[..3], &authority[3..6]].concat().join("/");
     let mixed = format!("{mixed}/{:08x}", crc32c::crc32c(mixed.as_bytes())).parse().unwrap();
     let error = join_new(&mixed, joiner.newcomer()).unwrap_err();
@@ -514,12 +527,14 @@ fn committed_entries_survive_killing_all_members() {
 
 /// Proposes a series of configuration changes. Returns the committed ones, and those with an unknown outcome.
 fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) {
-    let (mut done, mut unknown) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut unknown = Vec::new();
     for count in 0..12 {
         let message = format!("{} {round} {count}", consensus.node());
         loop {
             let from = consensus.latest().revision();
-            let (by, configuration) = (String::new(), Configuration::default());
+            let by = String::new();
+            let configuration = Configuration::default();
             let revision = Revision { number: 0, at: Timestamp(0), by, sentence: message.clone(), configuration };
             match block_on(consensus.propose(Entry::Configure { from, revision })) {
                 Ok(Ok(())) => done.push(message),
@@ -536,7 +551,8 @@ fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) 
 #[test]
 fn proposal_results_match_the_log_while_leaders_are_killed() {
     let mut nodes = cluster(&TRIO);
-    let (mut done, mut unknown) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut unknown = Vec::new();
     for round in 0..3 {
         let leader = leader_of(&nodes);
         let others = nodes.iter().filter(|node| node.name != nodes[leader].name);
@@ -652,7 +668,8 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     });
     let nodes = cluster_of(nodes.into());
     let leader = leader_of(&nodes);
-    let (leader_term, other) = (nodes[leader].consensus().leadership().current().leader_term, &nodes[(leader + 1) % 3]);
+    let leader_term = nodes[leader].consensus().leadership().current().leader_term;
+    let other = &nodes[(leader + 1) % 3];
     let cut = |proxy: usize, passes_requests| {
         other.proxies[proxy].passes_requests.send(passes_requests).expect("the proxy is running")
     };
@@ -693,7 +710,8 @@ fn follower_whose_replies_are_lost_has_no_quorum() {
     let nodes = cluster_of(nodes.into());
     let leads_too_long = || {
         let leader = leader_of(&nodes);
-        let (leader, other) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+        let other = &nodes[(leader + 1) % 3];
+        let leader = &nodes[leader];
         other.wait("has a quorum", |consensus| consensus.has_quorum().current());
         other.proxies[0].passes_replies.send_replace(false);
         other.wait("misses a leader that hears it", |consensus| !consensus.has_quorum().current());

@@ -110,7 +110,8 @@ impl Inner {
     }
 
     pub(super) fn log_position(&self, caller: &str) -> LogPosition {
-        let (state, metrics) = (self.state.current(), self.raft.metrics().current());
+        let state = self.state.current();
+        let metrics = self.raft.metrics().current();
         let progress = metrics.replication.as_ref().zip(state.members.get(caller));
         // Raft publishes its voters some time after the start.
         let is_learner = metrics.membership_config.membership().learner_ids().any(|it| it == self.number);
@@ -144,7 +145,8 @@ impl Inner {
 
     /// The positions of the other members. `None` if this member must rejoin instead.
     async fn collect_positions(&self) -> Option<BTreeMap<String, LogPosition>> {
-        let (mut positions, started_at) = (BTreeMap::<String, LogPosition>::new(), clock::now());
+        let mut positions = BTreeMap::<String, LogPosition>::new();
+        let started_at = clock::now();
         let mut leaderless_at = started_at;
         loop {
             let peers = self.transport.peers();

@@ -83,7 +83,8 @@ impl PresentMembers {
 impl Consensus {
     /// The members that reply to this one.
     pub(crate) fn present_members(&self, state: &ClusterState) -> PresentMembers {
-        let (now, mut present) = (clock::now(), PresentMembers::default());
+        let now = clock::now();
+        let mut present = PresentMembers::default();
         for (name, member) in self.members() {
             present.votes.insert(name.clone(), member.votes);
             if member.last_contact.is_some_and(|at| now.since(at) < ABSENT_AFTER) {
@@ -136,7 +137,8 @@ impl Consensus {
     /// its leadership, so call this after the last plan.
     pub(crate) async fn pass_vote_on(&self) {
         loop {
-            let (inner, state) = (self.inner(), self.latest());
+            let inner = self.inner();
+            let state = self.latest();
             let view = inner.voting_view(&state);
             let has_surplus_vote = view.current.get(self.node()) > view.wanted.get(self.node());
             if state.catalog.voters_max.is_none() || view.is_committed && !has_surplus_vote {
@@ -161,7 +163,8 @@ impl Inner {
     /// Keeps the voter set in line with the member list, whenever this member is the leader.
     pub(super) async fn reconcile_voters(self: Arc<Self>) {
         let metrics = self.raft.metrics();
-        let (mut leadership, mut states) = (self.channels.leadership.subscribe(), self.state.clone());
+        let mut leadership = self.channels.leadership.subscribe();
+        let mut states = self.state.clone();
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
@@ -210,11 +213,14 @@ impl Inner {
             let stored = &metrics.membership_config;
             stored.membership().get_joint_config().len() == 1 && *stored.log_id() <= metrics.last_applied
         };
-        let (now, members) = (clock::now(), self.members());
+        let now = clock::now();
+        let members = self.members();
         // A leader that has just started has had no time to reach the others.
         let elected_at = self.channels.leadership.current().leader_term.map(|leader_term| leader_term.since);
         let extension = state.timeouts().map(|it| LeaseTiming::of(it.value).extension()).unwrap_or_default();
-        let (mut current, mut present, mut available) = (Votes::new(), BTreeSet::new(), BTreeSet::new());
+        let mut current = Votes::new();
+        let mut present = BTreeSet::new();
+        let mut available = BTreeSet::new();
         for (name, member) in members {
             let is_present = member.last_contact.is_some_and(|at| now.since(at) < ABSENT_AFTER);
             let may_return =
@@ -383,7 +389,9 @@ mod tests {
     ) -> (ClusterState, RaftMetrics<u64, EmptyNode>) {
         let mut state = ClusterState::default();
         for (number, name) in (1..=members).zip('a'..) {
-            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let kind = MemberKind::Node;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             state.members.insert(name.into(), Member { number, kind, addresses, fingerprint, incarnation: None });
         }
         state.leaving = leaving.iter().map(|name| (*name).to_owned()).collect();

@@ -205,7 +205,8 @@ enum InputError {
 
 /// Builds an agent's standard input, and also returns the secrets in it.
 fn input(parameters: &FenceParameters) -> Result<(Vec<u8>, Vec<String>), InputError> {
-    let (mut input, mut secrets) = (Vec::new(), Vec::new());
+    let mut input = Vec::new();
+    let mut secrets = Vec::new();
     for (name, value) in &parameters.0 {
         let value = match secret_file(value) {
             None => value.clone(),
@@ -275,7 +276,8 @@ mod tests {
             "cat; echo password was hunter2 >&2; exit 3",
             &[("action", "off"), ("passwd", &reference)],
         );
-        let (output, errors) = ("action=off\npasswd=********\n".into(), "password was ********\n".into());
+        let output = "action=off\npasswd=********\n".into();
+        let errors = "password was ********\n".into();
         assert_eq!(result, FenceResult::Ended { code: 3, output, errors });
         let result = call(dir.path(), "grep -q passwd=hunter2", &[("passwd", &reference)]);
         assert!(result.is_success(), "the agent receives the parameter: {result:?}");

@@ -139,7 +139,8 @@ impl PillDisk {
     /// # Errors
     /// If the disk fails, or is not a poison-pill disk.
     pub fn open(path: &Path) -> Result<Self, PillError> {
-        let (file, pool) = (open(path, Create::Never, 0)?, BufferPool::with_limit(1 << 16));
+        let file = open(path, Create::Never, 0)?;
+        let pool = BufferPool::with_limit(1 << 16);
         let directory = read_with_retries(|| Ok(SlotDirectory::decode(&read(&file, &pool, 0)?)));
         let directory = directory?.map_err(|source| PillError::Slot { path: path.to_owned(), source })?;
         Ok(Self { file, pool, directory })
@@ -184,7 +185,8 @@ impl PillDisk {
     /// # Errors
     /// The disk fails, either node has no slot, or a write of a killed daemon is still in flight.
     pub fn exchange(&self, node: &str, mark: QuorumMark, other: &str) -> Result<Option<QuorumMark>, PillError> {
-        let (own, other) = (self.block(node)? + 2, self.block(other)? + 2);
+        let own = self.block(node)? + 2;
+        let other = self.block(other)? + 2;
         let file = open(self.file.path(), Create::Never, own)?;
         if !file.is_direct() {
             return Err(PillError::Cached { path: file.path().to_owned() });
@@ -196,7 +198,8 @@ impl PillDisk {
     }
 
     fn block(&self, node: &str) -> Result<u64, PillError> {
-        let (path, names) = (self.file.path().to_owned(), self.directory.names.join(" "));
+        let path = self.file.path().to_owned();
+        let names = self.directory.names.join(" ");
         self.directory.order_block(node).ok_or_else(|| PillError::Stranger { path, node: node.to_owned(), names })
     }
 
@@ -238,7 +241,9 @@ fn read_with_retries<T>(
 
 /// Runs a call of the built-in poison-pill agent, and returns a fence agent's result.
 pub(super) async fn run(own: &str, call: &FenceCall) -> FenceResult {
-    let (own, call, limit) = (own.to_owned(), call.clone(), call.timeout);
+    let own = own.to_owned();
+    let limit = call.timeout;
+    let call = call.clone();
     // The disk may hang. The thread then leaks, but the call still times out.
     let work = spawn_blocking(move || run_action(&own, &call));
     match tokio::time::timeout(limit, work).await {

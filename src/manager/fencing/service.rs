@@ -178,7 +178,8 @@ async fn serve(
                 }
                 Action::Run(call) => {
                     tracing::debug!(device = call.device, verb = %call.verb, target = call.target, "an agent is run");
-                    let (agents, reply) = (agents.clone(), reply.clone());
+                    let agents = agents.clone();
+                    let reply = reply.clone();
                     spawn(async move {
                         let _ = reply.send((call.ticket, agents.run(&call).await));
                     });

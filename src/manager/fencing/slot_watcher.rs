@@ -165,7 +165,8 @@ impl SlotReader {
 
 /// Fences this machine on request, or when its slot is unreachable for too long and it has no lease.
 fn self_fence_loop(events: &Receiver<SlotEvent>, mut end: impl FnMut(SelfFenceAction, &str)) {
-    let (mut reached, mut lease) = (clock::now(), clock::now());
+    let mut reached = clock::now();
+    let mut lease = clock::now();
     loop {
         match events.recv_timeout(CHECK_INTERVAL) {
             Ok(SlotEvent::Reached(at)) => reached = reached.max(at),
@@ -191,7 +192,9 @@ mod tests {
 
     fn run_action(disk: &std::path::Path, verb: FenceVerb) -> FenceResult {
         let input = FenceParameters([("disk".to_owned(), disk.display().to_string())].into());
-        let (device, agent, target) = ("pill".into(), "poison-pill".into(), Some("n2".into()));
+        let device = "pill".into();
+        let agent = "poison-pill".into();
+        let target = Some("n2".into());
         let call = FenceCall { ticket: 1, device, agent, verb, target, input, timeout: Duration::from_secs(60) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(pill::run("n1", &call))
@@ -200,7 +203,8 @@ mod tests {
     #[test]
     fn slot_is_polled_on_a_new_device_after_the_old_one_has_failed() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, old) = (dir.path().join("disk"), dir.path().join("old"));
+        let path = dir.path().join("disk");
+        let old = dir.path().join("old");
         pill::prepare(&path, &["n2".into()], false).unwrap();
         let incarnation = Incarnation { counter: 1, random: 1 };
         let mut reader = SlotReader {

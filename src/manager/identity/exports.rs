@@ -61,7 +61,8 @@ pub fn read_authority_certificate(dir: &Path) -> Result<String, IdentityError> {
 /// # Errors
 /// The member's directory `dir` lacks the authority's key.
 pub fn server_config(dir: &Path, hosts: Vec<String>) -> Result<Arc<ServerConfig>, IdentityError> {
-    let (authority, provider) = (Authority::read(dir)?, Arc::new(tls::provider()));
+    let authority = Authority::read(dir)?;
+    let provider = Arc::new(tls::provider());
     let key = KeyPair::generate().map_err(IdentityError::Request)?;
     let certificate = authority.issue("shimai exports", hosts, vec![ExtendedKeyUsagePurpose::ServerAuth], &key)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn client_certificate_needs_its_key_and_passes_only_the_export_port() {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::create("lab").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create("lab").unwrap();
         let own = authority.sign("alpha", &NodeKey::open(dir.path()).unwrap().request().unwrap()).unwrap();
         Identity::write(dir.path(), &own, authority.certificate(), Some(&authority.key())).unwrap();
         let member = TlsSettings::new(&Identity::read(dir.path()).unwrap()).unwrap();

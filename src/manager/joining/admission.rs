@@ -287,7 +287,8 @@ impl Inner {
 
     /// Commits a member under a number that was never used, and returns that number.
     async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionError> {
-        let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
+        let kind = newcomer.kind;
+        let addresses = newcomer.addresses.clone();
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
         let mut attempt = 0;
         loop {

@@ -59,7 +59,8 @@ impl StoppedMember {
     /// # Errors
     /// This node is no full member, or its directory cannot be written.
     pub fn rebuild(self, survivor: &Survivor, addresses: Vec<SocketAddr>) -> Result<(), RebuildError> {
-        let (dir, state) = (&self.dir, &self.store.state);
+        let dir = &self.dir;
+        let state = &self.store.state;
         let known = self.store.member().ok_or(RebuildError::NoMember)?;
         let authority = Authority::read(dir)?;
         // Each signature is random, so the same key gets another fingerprint.

@@ -98,7 +98,8 @@ impl MemberTask {
     }
 
     fn confirm(&self, round: u64) {
-        let (consensus, events) = (self.consensus.clone(), self.lease_events.clone());
+        let consensus = self.consensus.clone();
+        let events = self.lease_events.clone();
         let timeout = self.controller.timing().unextended().lease() / 2;
         self.consensus.runtime().spawn(boxed(async move {
             let is_confirmed = consensus.confirm(timeout).await.is_ok();
@@ -120,7 +121,8 @@ impl MemberTask {
             return self.queue_lease_event(controller::Event::Renewal(renewal));
         }
         let Some(leader) = self.leader() else { return };
-        let (consensus, body) = (self.consensus.clone(), message::encode(&renewal));
+        let consensus = self.consensus.clone();
+        let body = message::encode(&renewal);
         let timeout = self.controller.timing().unextended().lease();
         let events = self.lease_events.clone();
         self.consensus.runtime().spawn(boxed(async move {
@@ -134,7 +136,8 @@ impl MemberTask {
         let Some(request) = self.controller.take_plan_request() else { return };
         let events = self.events.clone();
         spawn_blocking(move || {
-            let (term, plan) = (request.term(), crate::panics::contain(|| Box::new(request.compute())));
+            let term = request.term();
+            let plan = crate::panics::contain(|| Box::new(request.compute()));
             let _ = events.send(plan.map_or_else(|panic| TaskEvent::PlanFailed(term, panic), TaskEvent::Planned));
         });
     }
@@ -148,7 +151,8 @@ impl MemberTask {
     }
 
     fn send_node_request(&self, node: String, node_request: &NodeRequest) {
-        let (consensus, body) = (self.consensus.clone(), message::encode(node_request));
+        let consensus = self.consensus.clone();
+        let body = message::encode(node_request);
         spawn(async move {
             for attempts in 1.. {
                 match consensus.call(&node, message::NODE_REQUEST, body.clone(), message::QUICK_REPLY_TIMEOUT).await {
@@ -165,7 +169,8 @@ impl MemberTask {
     /// Tells the leader that this node declines a request. If that leader is gone, its successor asks again.
     fn decline(&self, declined: &controller::DeclinedStep) {
         let Some(leader) = self.leader() else { return };
-        let (consensus, body) = (self.consensus.clone(), message::encode(declined));
+        let consensus = self.consensus.clone();
+        let body = message::encode(declined);
         spawn(async move {
             let _ = consensus.call(&leader, message::DECLINE, body, message::QUICK_REPLY_TIMEOUT).await;
         });

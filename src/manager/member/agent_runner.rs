@@ -40,7 +40,8 @@ impl MemberTask {
             AgentBackend::Volume => unreachable!("the controller is the agent of volumes"),
             AgentBackend::Agents => {
                 call.meta.extend(tenure.map(|tenure| (TENURE.to_owned(), tenure.to_string())));
-                let (host, extender) = (Arc::clone(&self.host), self.extender(number));
+                let host = Arc::clone(&self.host);
+                let extender = self.extender(number);
                 let (line, run) = LastLine::record(async move { host.run_extensible(&call, Some(extender)).await });
                 self.last_lines.retain(|_, line| !line.has_ended());
                 self.last_lines.insert(number, line);
@@ -164,7 +165,8 @@ impl MemberTask {
             // The addresses expired, and may be elsewhere by now. Applying an entry of its own shows this node all
             // earlier decisions.
             self.lapses += 1;
-            let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
+            let node = self.node.clone();
+            let incarnation = self.consensus.incarnation();
             self.propose_until_committed(Entry::Start { node, incarnation }, || Some(TaskEvent::CaughtUp));
         }
         if self.lapses > 0 {

@@ -27,7 +27,8 @@ impl MemberTask {
 
     /// Starts the task that notices added definitions. It ends with this member.
     pub(super) fn watch_definitions(&self) {
-        let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        let consensus = self.consensus.clone();
+        let events = self.events.clone();
         spawn(async move {
             tokio::select! {
                 () = watch_undefined(consensus) => {}

@@ -81,7 +81,8 @@ impl MemberTask {
 
     /// Records a stage of fencing in the log, for operators.
     fn record_fencing_stage(&self, node: String, stage: FencingStage) {
-        let (by, at) = (self.node.clone(), status::now());
+        let by = self.node.clone();
+        let at = status::now();
         self.propose_until_committed(Entry::Fencing(FencingProgress { node, by, at, stage }), || None);
     }
 
@@ -124,7 +125,8 @@ impl MemberTask {
     fn leave_fencing_to_a_node(&self, target: &str) {
         let is_arbiter = self.state.members.get(&self.node).is_some_and(|member| member.kind == MemberKind::Arbiter);
         if is_arbiter && self.fenced.contains_key(target) {
-            let (consensus, target) = (self.consensus.clone(), target.to_owned());
+            let consensus = self.consensus.clone();
+            let target = target.to_owned();
             spawn(async move { consensus.transfer_to_node_other_than(&target).await });
         }
     }
@@ -150,7 +152,8 @@ impl MemberTask {
     /// Runs an operation of a fence device resource. A device "runs" on the node that monitors it; no process is
     /// started.
     pub(super) fn run_device(&mut self, number: i64, call: AgentCall) {
-        let (operation, service) = (call.operation.clone(), call.service.clone());
+        let operation = call.operation.clone();
+        let service = call.service.clone();
         let is_watched = self.monitored_devices.contains(&service);
         let result = match operation.as_str() {
             "start" => {
@@ -172,7 +175,8 @@ impl MemberTask {
 
     fn call_device(&self, number: i64, call: &AgentCall) {
         let device = FenceDevice::read(&call.service, call.agent.trim_start_matches("stonith:"), &call.parameters);
-        let (fencing, limit) = (self.fencing.clone(), call.timeout);
+        let fencing = self.fencing.clone();
+        let limit = call.timeout;
         self.spawn_call(number, async move {
             match device {
                 Err(error) => AgentResult::because(code::NOT_CONFIGURED, error.to_string()),

@@ -228,8 +228,11 @@ impl MemberTask {
         } = context;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
-        let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
-        let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
+        let mut states = consensus.state();
+        let mut leaders = consensus.leadership();
+        let mut quorum = consensus.has_quorum();
+        let node = consensus.node().to_owned();
+        let incarnation = consensus.incarnation();
         let is_untouched = !shimai_io::files::may_exist(&host.run.join(agent_runner::CALLED_MARKER));
         let alerting = alerting::Alerting::start(&states.current(), results, alert_failures);
         let own = Grantee { node: node.clone(), incarnation };
@@ -343,7 +346,8 @@ impl MemberTask {
         replica_events: &mut mpsc::UnboundedReceiver<ReplicaEvent<ReplicaStatus>>,
         calls: &mut VecDeque<MemberCall>,
     ) -> bool {
-        let (applied, event) = (entries.try_recv().ok(), inbox.try_recv().ok());
+        let applied = entries.try_recv().ok();
+        let event = inbox.try_recv().ok();
         let replica_event = replica_events.try_recv().ok();
         // Other calls ask for the controller's state, which is complete only after `settle`.
         let is_request = calls.front().is_some_and(|call| call.kind == message::NODE_REQUEST);
@@ -561,7 +565,8 @@ impl MemberTask {
     /// Proposes an entry repeatedly until it is committed, then sends the event from `after`. The entry must be safe to
     /// apply twice.
     fn propose_until_committed(&self, entry: Entry, after: impl FnOnce() -> Option<TaskEvent> + Send + 'static) {
-        let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        let consensus = self.consensus.clone();
+        let events = self.events.clone();
         let slots = matches!(entry, Entry::Report(Report::Operation { .. })).then(|| Arc::clone(&self.result_slots));
         spawn(async move {
             let _slot = match &slots {

@@ -137,8 +137,10 @@ impl MemberTask {
 
     /// Starts polling a slot, on a blocking thread because the disk may hang.
     fn start_slot_watcher(&self, disk: PathBuf, watchdog: Duration) {
-        let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
-        let (events, program) = (self.events.clone(), self.host.self_fence.clone());
+        let node = self.node.clone();
+        let incarnation = self.consensus.incarnation();
+        let events = self.events.clone();
+        let program = self.host.self_fence.clone();
         spawn_blocking(move || {
             let settings = SlotSettings { disk: disk.clone(), node, incarnation, watchdog };
             let watcher =
@@ -163,7 +165,8 @@ impl MemberTask {
 
     /// Updates the deadlines of the watchdog and the slots, and announces the watchdog to the other members.
     pub(super) fn update_self_fence_deadlines(&mut self) {
-        let (now, lease_end) = (clock::now(), self.quorate_until);
+        let now = clock::now();
+        let lease_end = self.quorate_until;
         let is_wanted = self.state.attribute(&self.node, STOP_FEEDING_ATTRIBUTE).is_some();
         if let Some(feeder) = self.self_fence.feeder.as_ref().filter(|_| self.controller.may_feed_watchdog(now)) {
             match self.controller.rest() {

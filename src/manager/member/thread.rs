@@ -25,7 +25,8 @@ pub(crate) struct ControllerThread {
 impl ControllerThread {
     /// Runs the future that `work` returns. The thread itself drives the alarm that `work` receives.
     pub(crate) fn start<F: Future<Output = ()>>(work: impl FnOnce(Alarm) -> F + Send + 'static) -> io::Result<Self> {
-        let (shared, own) = (Handle::current(), Builder::new_current_thread().enable_io().build()?);
+        let shared = Handle::current();
+        let own = Builder::new_current_thread().enable_io().build()?;
         let alarm = {
             let _context = own.enter();
             Alarm::new()

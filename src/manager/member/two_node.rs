@@ -261,7 +261,9 @@ impl MemberTask {
         let attributes =
             |node: &String| written.nodes.iter().find(|it| it.name == *node).map(|it| it.attributes.clone());
         let nodes: Vec<_> = nodes.iter().map(|node| (node.clone(), attributes(node).unwrap_or_default())).collect();
-        let (fences, fencing, events) = (written.options.fences, self.fencing.clone(), self.events.clone());
+        let fences = written.options.fences;
+        let fencing = self.fencing.clone();
+        let events = self.events.clone();
         spawn(async move {
             let can_fence =
                 fencing.look(move |fencing, _| nodes.iter().all(|(node, it)| fencing.can_end_run(node, it)));
@@ -286,7 +288,8 @@ impl MemberTask {
             means: self.two_node.tiebreaker,
             is_vetoed: self.is_vetoed() || self.has_store_failed() || self.consensus.is_store_stalled(),
         };
-        let (now, mut actions) = (clock::now(), Vec::new());
+        let now = clock::now();
+        let mut actions = Vec::new();
         self.two_node.pair.handle(now, view, event, &mut actions);
         self.two_node.ready_tiebreaker = self.two_node.pair.readiness(now, view);
         for action in actions {
@@ -334,8 +337,9 @@ impl MemberTask {
     /// further mark is written until it responds.
     fn exchange_marks(&self, mark: QuorumMark) {
         let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
-        let (node, other, events) =
-            (self.node.clone(), self.two_node.other.clone().unwrap_or_default(), self.events.clone());
+        let node = self.node.clone();
+        let other = self.two_node.other.clone().unwrap_or_default();
+        let events = self.events.clone();
         spawn_blocking(move || {
             let found = PillDisk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
             let _ = events.send(TaskEvent::MarksExchanged { disk, found });
@@ -352,7 +356,8 @@ impl MemberTask {
     /// Passes the result of fencing the peer to `pair`, and ignores other reports.
     pub(super) fn notify_two_node_of_fencing(&mut self, report: &FenceReport) {
         let Some((request, fence_target)) = &self.two_node.fence_target else { return };
-        let (request, Grantee { node: wanted, incarnation }) = (*request, fence_target.clone());
+        let request = *request;
+        let Grantee { node: wanted, incarnation } = fence_target.clone();
         let is_confirmed = match report {
             FenceReport::Confirmed(it) if it.node == wanted => it.ends_the_run && it.incarnation == Some(incarnation),
             FenceReport::Failed(it) if it.node == wanted && it.is_final => false,
@@ -370,7 +375,8 @@ impl MemberTask {
     }
 
     fn become_sole_voter(&self, epoch: MembershipEpoch, dead: Option<String>, since: Instant) {
-        let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        let consensus = self.consensus.clone();
+        let events = self.events.clone();
         spawn(async move {
             while let Err(error) = consensus.go_alone(epoch, dead.clone(), since).await {
                 tracing::error!("this node cannot continue alone yet: {error}");

@@ -61,8 +61,10 @@ impl MemberTask {
     fn start_unfencing(&mut self, joins: u64) {
         self.unfencing.is_running = true;
         let limit = self.state.configuration().map(|it| it.pace.clone()).unwrap_or_default().fencing;
-        let (agents, devices) = (self.fencing.agents().clone(), self.unfencing.devices.clone());
-        let (record_path, events) = (self.host.run.join(UNFENCED_FILE), self.events.clone());
+        let agents = self.fencing.agents().clone();
+        let devices = self.unfencing.devices.clone();
+        let record_path = self.host.run.join(UNFENCED_FILE);
+        let events = self.events.clone();
         let was_away = self.unfencing.unfenced_at_join != Some(joins);
         spawn(async move {
             let result = unfence_all(&agents, devices.clone(), (&record_path, was_away), limit).await;

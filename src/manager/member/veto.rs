@@ -63,7 +63,8 @@ impl MemberTask {
             None => self.veto.why = None,
             Some(_) if is_fresh || self.veto.is_checking => {}
             Some(wanted) => {
-                let (wanted, events) = (wanted.clone(), self.events.clone());
+                let wanted = wanted.clone();
+                let events = self.events.clone();
                 self.veto.is_checking = true;
                 spawn(async move {
                     let (ping, exec) = tokio::join!(ping(&wanted), exec(&wanted));
@@ -89,8 +90,8 @@ async fn ping(wanted: &Tiebreakers) -> Option<String> {
     let check = |address: String| async move {
         run_check(format!("ping -n -q -c 1 -i 0.3 -w 1 {address}")).await.map(|why| [address, why].join(": "))
     };
-    let (mut checks, mut failures): (JoinSet<_>, _) =
-        (wanted.ping.iter().map(ToString::to_string).map(check).collect(), Vec::new());
+    let mut checks: JoinSet<_> = wanted.ping.iter().map(ToString::to_string).map(check).collect();
+    let mut failures = Vec::new();
     while let Some(result) = checks.join_next().await {
         failures.push(result.unwrap_or_else(|error| Some(error.to_string()))?);
     }

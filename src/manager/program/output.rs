@@ -84,7 +84,8 @@ pub(super) struct OutputCapture {
 impl OutputCapture {
     /// Starts reading, and returns the pipes for standard output and standard error.
     pub(super) fn start(label: Option<LogLabel>) -> io::Result<(Self, [PipeWriter; 2])> {
-        let ((output, output_writer), (errors, errors_writer)) = (io::pipe()?, io::pipe()?);
+        let (output, output_writer) = io::pipe()?;
+        let (errors, errors_writer) = io::pipe()?;
         let mut output = Receiver::from_owned_fd(OwnedFd::from(output))?;
         let mut errors = Receiver::from_owned_fd(OwnedFd::from(errors))?;
         let pipes = [output.as_raw_fd(), errors.as_raw_fd()];
@@ -192,7 +193,8 @@ impl LineLogger {
     fn flush(&mut self) {
         let bytes = std::mem::take(&mut self.line);
         let line = String::from_utf8_lossy(&bytes);
-        let (service, operation) = (self.label.service.as_str(), self.label.operation.as_str());
+        let service = self.label.service.as_str();
+        let operation = self.label.operation.as_str();
         self.lines += 1;
         if self.lines > LINES_MAX {
             return tracing::warn!(service, operation, "too much output; the rest is not logged for up to {PERIOD:?}");

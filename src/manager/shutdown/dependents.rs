@@ -58,7 +58,9 @@ type Dependents = BTreeMap<String, Vec<String>>;
 impl Manager {
     /// Delays the announcement while a returning member is about to make this one dispensable, as in a hasty rolling restart.
     pub(super) async fn wait_for_returning_members(&self) {
-        let (node, since, mut is_logged) = (self.consensus.node(), Instant::now(), false);
+        let node = self.consensus.node();
+        let since = Instant::now();
+        let mut is_logged = false;
         while since.elapsed() < RESYNC_TIMEOUT {
             let state = self.consensus.latest();
             let mut members = self.consensus.present_members(&state);
@@ -87,7 +89,9 @@ impl Manager {
 
     /// Waits until nothing on other nodes needs this member. After a timeout, it has the remaining volumes flushed and returns false.
     pub(super) async fn wait_for_dependents(&self, awaited: Awaited) -> bool {
-        let (since, mut busy_at, mut logged) = (Instant::now(), Instant::now(), String::new());
+        let since = Instant::now();
+        let mut busy_at = Instant::now();
+        let mut logged = String::new();
         loop {
             // A rejoin clears the announcement.
             self.announce_stop().await;
@@ -118,7 +122,8 @@ impl Manager {
 
     /// `None` if this member's stop affects no other node.
     fn dependents(&self, state: &ClusterState, awaited: Awaited) -> Option<Dependents> {
-        let (node, members) = (self.consensus.node(), self.consensus.present_members(state));
+        let node = self.consensus.node();
+        let members = self.consensus.present_members(state);
         let ends_quorum = members.lose_quorum(state);
         if awaited == Awaited::StoppingNodes {
             let others = members.stopping.into_iter().filter(|other| other != node && is_online(state, other));
@@ -141,7 +146,8 @@ impl Manager {
     async fn flush_dependents(&self, dependents: Dependents) {
         let mut calls = Vec::new();
         for (node, resources) in dependents.into_iter().filter(|(_, resources)| !resources.is_empty()) {
-            let (consensus, names) = (self.consensus.clone(), resources.join(", "));
+            let consensus = self.consensus.clone();
+            let names = resources.join(", ");
             tracing::warn!("{node} cannot write to these volumes after this shutdown, so it flushes them now: {names}");
             calls.push(spawn(async move {
                 if let Err(error) =
@@ -185,7 +191,8 @@ pub(crate) fn handle_flush(call: MemberCall, host: &AgentHost) {
 
 /// Flushes volumes concurrently, so that one whose writes wait does not delay the others. Returns the last error.
 async fn flush_volumes(run_dir: &Path, resources: BTreeSet<String>) -> Result<(), AttachError> {
-    let (mut flushes, mut result) = (JoinSet::new(), Ok(()));
+    let mut flushes = JoinSet::new();
+    let mut result = Ok(());
     for resource in resources {
         let run_dir = run_dir.to_owned();
         flushes.spawn(boxed(async move { flush_volume(&run_dir, &resource).await }));

@@ -81,7 +81,8 @@ impl EndMark {
 
     /// Opens or creates the mark and sets it. The log must be durable up to that position.
     pub(super) fn open(log: &Path, position: Position) -> io::Result<Self> {
-        let (path, exists) = (log.with_file_name(FILE), matches!(Self::read(log), Ok(MarkState::Valid(_))));
+        let path = log.with_file_name(FILE);
+        let exists = matches!(Self::read(log), Ok(MarkState::Valid(_)));
         let file = if exists { File::options().write(true).open(&path)? } else { directory::create_temporary(&path)? };
         let stored = StoredMark { position, binding: FileIdentity::of(&file)? };
         let mut mark = Self { path, file, stored, stamp: None };

@@ -95,7 +95,8 @@ pub(super) struct MemoryLog {
 impl StoreHeader {
     /// The header for a member's new store.
     pub(crate) fn new(cluster: String, node: String, number: u64, epoch: MembershipEpoch) -> Self {
-        let (starts, members) = (Vec::new(), BTreeMap::new());
+        let starts = Vec::new();
+        let members = BTreeMap::new();
         Self { version: VERSION, cluster, node, number, epoch, starts, members, binding: None }
     }
 }
@@ -358,7 +359,9 @@ impl Journal {
     }
 
     fn new(path: &Path, file: File, id: u32, end: u64) -> Self {
-        let (path, mark, stamp) = (path.to_owned(), None, None);
+        let path = path.to_owned();
+        let mark = None;
+        let stamp = None;
         Self { path, file, id, end, base: 0, reserved: 0, has_torn_tail: false, mark, stamp, is_broken: false }
     }
 

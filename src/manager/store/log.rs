@@ -198,7 +198,8 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError<u64>> {
         let log = self.shared.log.lock();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         let known_sizes = std::mem::take(&mut self.batch_sizes);
         for (_, entry) in log.entries.range(start..end.max(start)) {
             // The first entry is always sent, so sizes matter only if there are more.

@@ -191,7 +191,8 @@ impl Store {
     /// The store is missing, locked, damaged, copied or from another cluster, or it cannot be written.
     pub(crate) fn open(dir: &Path, cluster: &str) -> Result<Self, StoreError> {
         let _locks = KeepLocks::begin();
-        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let lock = lock_directory(dir)?;
+        let path = dir.join("log");
         let (mut journal, mut log) = read_log(dir)?;
         if log.header.cluster != cluster {
             return Err(StoreError::Foreign { path: path.display().to_string() });
@@ -227,7 +228,8 @@ impl Store {
         machine: StateMachine,
     ) -> Result<Self, StoreError> {
         let _locks = KeepLocks::begin();
-        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let lock = lock_directory(dir)?;
+        let path = dir.join("log");
         let (mut journal, mut log) = read_log(dir)?;
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
         if log.header.epoch != epoch {

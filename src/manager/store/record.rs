@@ -59,7 +59,8 @@ pub(super) fn write(to: &mut impl io::Write, payload: &[u8]) -> io::Result<()> {
 
 /// Splits a file into records. Drops a torn last record, and fails on any other damage.
 pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, CorruptRecord> {
-    let (mut payloads, mut end) = (Vec::new(), 0);
+    let mut payloads = Vec::new();
+    let mut end = 0;
     while end < bytes.len() {
         let Some(payload) = intact_payload(&bytes[end..]) else {
             let is_last = !(end..bytes.len()).step_by(HEADER_SIZE).any(|at| intact_payload(&bytes[at..]).is_some());
@@ -111,7 +112,8 @@ mod tests {
     #[test]
     fn a_tail_that_was_cut_anywhere_is_left_out() {
         let long = "y".repeat(1200);
-        let (whole, before) = (file(&["one", "two", &long]), file(&["one", "two"]).len());
+        let whole = file(&["one", "two", &long]);
+        let before = file(&["one", "two"]).len();
         for cut in before..before + HEADER_SIZE + long.len() {
             assert_eq!(decode(&whole[..cut]).unwrap().end, before, "{cut}");
         }

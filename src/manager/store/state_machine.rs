@@ -164,8 +164,10 @@ impl StateMachine {
         let mut trial = self.trial.lock();
         // After an error, the writer would repeat entries that were never published.
         let mut writer = std::mem::take(&mut *kept_writer);
-        let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
-        let (mut replies, mut applied) = (Vec::new(), Vec::new());
+        let mut position = self.position();
+        let mut state = writer.begin(self.state.current());
+        let mut replies = Vec::new();
+        let mut applied = Vec::new();
         for entry in entries {
             position.last = Some(entry.log_id);
             replies.push(match entry.payload {
@@ -262,7 +264,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let image = Arc::new((self.meta.clone(), data));
         // An error would stop Raft. The log is not purged before this returns, so waiting for free space loses nothing.
         for attempt in 0_u64.. {
-            let (file, image) = (Arc::clone(&self.file), Arc::clone(&image));
+            let file = Arc::clone(&self.file);
+            let image = Arc::clone(&image);
             match run_blocking(move || file.save(&image)).await {
                 Ok(()) => break,
                 Err(error) if self.file.is_closed() => return Err(storage_error(ErrorVerb::Write)(error)),
@@ -316,7 +319,8 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta<u64, EmptyNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        let (image, file) = (Arc::new((meta.clone(), snapshot.into_inner())), Arc::clone(&self.file));
+        let image = Arc::new((meta.clone(), snapshot.into_inner()));
+        let file = Arc::clone(&self.file);
         let work = move || {
             let state = from_json(&image.1)?;
             file.save(&image)?;

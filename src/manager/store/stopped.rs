@@ -45,7 +45,8 @@ impl StoppedStore {
     }
 
     fn open_with(dir: &Path, copies: Copies) -> Result<Self, StoreError> {
-        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let lock = lock_directory(dir)?;
+        let path = dir.join("log");
         let (journal, log) = read_log_with(dir, copies)?;
         let machine = StateMachine::open(dir, log.header.number, log.purged)?;
         let mut state = ClusterState::clone(&machine.state().current());

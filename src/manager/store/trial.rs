@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn entry_that_panics_only_after_a_pending_one_fails_until_that_one_is_lost() {
-        let (mut trial, published, by) = (Trial::default(), ClusterState::default(), LeaderId::default());
+        let mut trial = Trial::default();
+        let published = ClusterState::default();
+        let by = LeaderId::default();
         let membership_epoch = MembershipEpoch { number: u64::MAX, random: 1 };
         let overflow = StoredEntry::from(Entry::Rewrite { membership_epoch, dead: None });
         let harmless = StoredEntry::from(Entry::Leave { node: "a".into() });

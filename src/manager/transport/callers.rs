@@ -38,7 +38,8 @@ impl Callers {
 impl Transport {
     /// The members that this one reaches, but that have long sent no request. The time before `since` does not count.
     pub(crate) fn one_way_peers(&self, since: Instant) -> BTreeSet<String> {
-        let (now, peers) = (clock::now(), self.peers.lock());
+        let now = clock::now();
+        let peers = self.peers.lock();
         let is_one_way = |name: &str, peer: &Peer| {
             let links = peer.links.iter().filter(|link| link.lane == Lane::Urgent);
             let up_since = links.filter_map(|link| link.up_since()).min();

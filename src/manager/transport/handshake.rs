@@ -130,7 +130,8 @@ impl Rejection {
 
 impl Hello {
     pub(super) fn new(node: &str, number: u64, epoch: MembershipEpoch, starts: Vec<Incarnation>) -> Self {
-        let (node, catalog_level) = (node.to_owned(), Some(CATALOG_LEVEL));
+        let node = node.to_owned();
+        let catalog_level = Some(CATALOG_LEVEL);
         Self { version: VERSION, node, number, epoch, starts, catalog_level, is_exiting: false }
     }
 
@@ -166,7 +167,8 @@ impl MemberDirectory {
         }
         // Check the epoch first, since a peer from an old epoch also has another number.
         if hello.epoch != self.epoch {
-            let (expected, found) = (self.epoch, hello.epoch);
+            let expected = self.epoch;
+            let found = hello.epoch;
             return Err(Rejection::Epoch { node, expected, found });
         }
         if member.number != hello.number {

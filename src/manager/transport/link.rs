@@ -122,7 +122,10 @@ struct TransportLinkState {
 impl MemberLink {
     pub(super) fn new(address: SocketAddr, lane: Lane) -> Self {
         let state = PathState::Down { why: "no connection was attempted yet".into() };
-        let (since, queue, requested_at, last_contact) = (clock::now(), None, None, None);
+        let since = clock::now();
+        let queue = None;
+        let requested_at = None;
+        let last_contact = None;
         Self {
             address,
             lane,
@@ -411,9 +414,11 @@ impl MemberLink {
         node: &str,
         limit: Duration,
     ) -> Option<()> {
-        let (mut unanswered, mut has_leader) = (VecDeque::new(), shared.has_leader.subscribe());
+        let mut unanswered = VecDeque::new();
+        let mut has_leader = shared.has_leader.subscribe();
         loop {
-            let ((reply, response), sent_at) = (oneshot::channel(), Deadline::now());
+            let (reply, response) = oneshot::channel();
+            let sent_at = Deadline::now();
             let request = Outgoing { topic: "ping".into(), body: ping::REQUEST.to_vec(), reply };
             timeout(limit, queue.send(request)).await.ok()?.ok()?;
             self.record(shared, node, PathEvent::Asked(self.round_trip().unwrap_or_default()));

@@ -222,7 +222,9 @@ async fn serve_requests(
                 let _ = replies.send(reply(request.id, Ok(body)));
                 continue;
             }
-            let (shared, replies, caller) = (Arc::clone(shared), replies.clone(), Caller::Member(node.to_owned()));
+            let shared = Arc::clone(shared);
+            let replies = replies.clone();
+            let caller = Caller::Member(node.to_owned());
             spawn(async move {
                 let response = dispatch_request(&shared, caller, request.topic, request.body, None).await;
                 let _ = replies.send(reply(request.id, response));

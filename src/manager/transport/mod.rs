@@ -396,7 +396,8 @@ impl Transport {
             match link.send(request) {
                 Ok(()) => {
                     return Ok(body.and_then(|body| {
-                        let ((reply, response), second) = (oneshot::channel(), links.find(|it| it.is_connected())?);
+                        let (reply, response) = oneshot::channel();
+                        let second = links.find(|it| it.is_connected())?;
                         second.send(Outgoing { topic: APPEND.to_owned(), body, reply }).ok().map(|()| response)
                     }));
                 }

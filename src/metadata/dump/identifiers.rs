@@ -135,7 +135,8 @@ pub fn set_gi(superblock: &mut Superblock, peer_index: usize, line: &str) -> Res
     let peer_index = entry(superblock, peer_index);
     let mut changed = superblock.clone();
     let format = superblock.format;
-    let (columns, found) = (columns(format), line.split(':').count());
+    let columns = columns(format);
+    let found = line.split(':').count();
     let fields = IDENTIFIERS + columns.len();
     if found > fields {
         return Err(GenerationLineError::Fields { format, fields, found });
@@ -252,7 +253,8 @@ fn disk(superblock: &Superblock) -> &'static str {
 /// A size in the smallest unit that needs no more than four digits, rounded to the nearest.
 fn format_size(kibibytes: u64) -> String {
     const UNITS: [&str; 5] = ["KB", "MB", "GB", "TB", "PB"];
-    let (mut value, mut unit) = (kibibytes, 0);
+    let mut value = kibibytes;
+    let mut unit = 0;
     while value >= 10_000 && unit + 1 < UNITS.len() {
         value = (value + 512) >> 10;
         unit += 1;

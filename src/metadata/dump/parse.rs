@@ -375,7 +375,9 @@ impl<'a> Tokens<'a> {
         let value = digits.parse().ok().filter(|value| short && limits.contains(value));
         value.map_or_else(
             || {
-                let (min, max, found) = (*limits.start(), *limits.end(), digits.to_owned());
+                let min = *limits.start();
+                let max = *limits.end();
+                let found = digits.to_owned();
                 self.fail(DumpProblem::Limit { field, min, max, found })
             },
             Ok,

@@ -113,7 +113,8 @@ fn slot_length(area_bytes: u64, slots: usize, slot: usize) -> usize {
 
 fn write_words(words: &[u64], length: usize, out: &mut impl Write) -> Result<u64, fmt::Error> {
     let word = |index: usize| words.get(index).copied().unwrap_or(0);
-    let (mut index, mut bits_set) = (0, 0);
+    let mut index = 0;
+    let mut bits_set = 0;
     while index < length {
         if index.is_multiple_of(MARK_WORDS) {
             writeln!(out, "   # at {}kB", index as u64 * WORD_BITS * 4)?;

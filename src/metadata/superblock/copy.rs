@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn copy_is_ignored_after_a_drbd_without_striping_has_written_the_first_sector() {
-        let (mut block, newer) = (with_copy(&version(Format::V08, 16)), version(Format::V08, 32));
+        let mut block = with_copy(&version(Format::V08, 16));
+        let newer = version(Format::V08, 32);
         block[..512].copy_from_slice(&newer.encode()[..512]);
         block[V08_STRIPING].fill(0);
         assert_eq!(read(&block), Some(newer));

@@ -85,7 +85,8 @@ impl UnverifiedSuperblock {
 }
 
 fn decode_v08(block: &[u8], unclean_magic: bool) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (block, Superblock::without_layout(Format::V08));
+    let mut input = block;
+    let mut fields = Superblock::without_layout(Format::V08);
     fields.unclean_magic = unclean_magic;
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());
@@ -105,7 +106,8 @@ fn decode_v08(block: &[u8], unclean_magic: bool) -> UnverifiedSuperblock {
 }
 
 fn decode_v09(block: &[u8]) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (block, Superblock::without_layout(Format::V09));
+    let mut input = block;
+    let mut fields = Superblock::without_layout(Format::V09);
     let mut bitmap_indexes = [-1; PEER_ENTRIES];
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());
@@ -156,11 +158,13 @@ fn check_offsets(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockE
 }
 
 fn check_agreed_size(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockError> {
-    let (found, max) = (fields.effective_size_sectors, layout.usable_sectors);
+    let found = fields.effective_size_sectors;
+    let max = layout.usable_sectors;
     if found > max {
         let field = if fields.format == Format::V08 { "la_size_sect" } else { "effective_size" };
         let clamped = |sectors: u64| i64::try_from(sectors).unwrap_or(i64::MAX);
-        let (max, found) = (clamped(max), clamped(found));
+        let max = clamped(max);
+        let found = clamped(found);
         return Err(SuperblockError::Range { format: fields.format, field, min: 0, max, found });
     }
     Ok(())
@@ -170,7 +174,8 @@ fn check_node_id(found: i32) -> Result<Option<NodeId>, SuperblockError> {
     if found == -1 {
         return Ok(None);
     }
-    let (max, field) = (i64::from(NodeId::MAX), "node_id");
+    let max = i64::from(NodeId::MAX);
+    let field = "node_id";
     let range = SuperblockError::Range { format: Format::V09, field, min: -1, max, found: i64::from(found) };
     u8::try_from(found).ok().and_then(NodeId::new).map(Some).ok_or(range)
 }

@@ -73,7 +73,8 @@ fn successor_fails_if_the_flush_of_its_inherited_writes_does() {
 
 #[test]
 fn writes_wait_at_the_memory_limit_until_a_flush_ends() {
-    let (mut forwarder, mut actions) = (Forwarder::writing(), Vec::new());
+    let mut forwarder = Forwarder::writing();
+    let mut actions = Vec::new();
     forwarder.submit(0, write(0, vec![0; UNFLUSHED_BYTES_MAX as usize], false), &mut Vec::new());
     forwarder.on_reply(forwarder.next_cookie, Ok(Bytes::new()), &mut Vec::new()).unwrap();
     forwarder.submit(0, write(0, "a", false), &mut actions);
@@ -99,7 +100,8 @@ fn no_unflushed_write_is_left_after_two_ticks_or_with_write_through() {
 #[test]
 fn trim_that_the_server_does_not_offer_succeeds_only_if_the_device_expects_no_zeroes() {
     for (may_ignore_trims, expected) in [(false, refusal(NbdErrno::ENOTSUP)), (true, Reply::Done)] {
-        let (mut forwarder, mut actions) = (Forwarder::new(None), Vec::new());
+        let mut forwarder = Forwarder::new(None);
+        let mut actions = Vec::new();
         forwarder.set_may_ignore_trims(may_ignore_trims);
         forwarder.on_connected(true, false, &mut Vec::new()).unwrap();
         forwarder.settle();

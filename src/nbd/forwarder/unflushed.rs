@@ -102,7 +102,8 @@ impl UnflushedWrites {
         let command = |Extent { range, contents, .. }: &Extent| match contents.clone() {
             Contents::Data(payload) => CommandKind::Write { offset: range.start, payload, fua: false },
             Contents::Zeroes { may_unmap } => {
-                let (offset, bytes) = (range.start, range.end - range.start);
+                let offset = range.start;
+                let bytes = range.end - range.start;
                 CommandKind::WriteZeroes { offset, bytes, fua: false, may_unmap, fast: false }
             }
         };

@@ -123,7 +123,8 @@ proptest! {
         let mut greeting = Vec::new();
         let mut model = Model { session: Session::new(Limits::default()), disk: vec![0; MIB] };
         model.session.greeting(&mut greeting);
-        let (mut events, mut next) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut next = 0;
         client.push(sent(&greeting));
         client.handle(&mut events).expect("the server's replies are valid");
         exchange(&mut client, &mut model, &hello, &sizes, &mut next, &mut events);
@@ -188,7 +189,8 @@ fn fragment() -> impl Strategy<Value = Vec<u8>> {
         Just(option(OptionKind::EXPORT_NAME, b"data").to_vec()),
         Just(option(OptionKind::GO, &hex("00000004 'data' 0001 0003")).to_vec()),
         (0..9u16, 0..40u16, 0..4u64, 0..4u32).prop_map(|(command, flags, offset, count)| {
-            let (command, flags) = (CommandNumber(command), CommandFlags(flags));
+            let command = CommandNumber(command);
+            let flags = CommandFlags(flags);
             let mut bytes = request(command, flags, offset, offset * 512, count * 512).to_vec();
             if command == CommandNumber::WRITE {
                 bytes.extend(vec![1; count as usize * 512]);
@@ -248,7 +250,8 @@ proptest! {
         for (kind, flags, cookie, length) in chunks {
             let mut chunk = BytesMut::new();
             let kind = if kind > 4 { kind + 0x7ffc } else { kind };
-            let (kind, flags) = (wire::ChunkKind(kind), wire::ChunkFlags(flags));
+            let kind = wire::ChunkKind(kind);
+            let flags = wire::ChunkFlags(flags);
             wire::ChunkHeader { flags, kind, cookie, bytes: length }.encode(&mut chunk);
             chunk.put_u64(512);
             chunk.put_bytes(0, length.saturating_sub(8) as usize);

@@ -127,12 +127,14 @@ pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) 
 
 /// Parses the options of `crm_attribute --utilization`.
 fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, UsageError> {
-    let (node, name) = (options.node(), options.value(Flag::Name).ok_or(UsageError::NoName)?);
+    let node = options.node();
+    let name = options.value(Flag::Name).ok_or(UsageError::NoName)?;
     if options.has(Flag::Delete) || options.has(Flag::Update) {
         let value = options.value(Flag::Update).filter(|_| !options.has(Flag::Delete));
         return Ok(Invocation::Request(ToolRequest::SetCapacity { node, name, value }, OutputStyle::Silent));
     }
-    let (scope, default) = (Some("nodes").filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
+    let scope = Some("nodes").filter(|_| !options.has(Flag::Quiet));
+    let default = options.value(Flag::Default);
     Ok(Invocation::Request(
         ToolRequest::Capacity { node, name: name.clone() },
         OutputStyle::Value { scope, name, default },
@@ -160,7 +162,8 @@ fn build_request(options: &AttributeOptions, subject: AttributeScope, name: Stri
         AttributeScope::Node { is_for_good: false, .. } | AttributeScope::AllNodes => "status",
         AttributeScope::Cluster => "crm_config",
     };
-    let (scope, default) = (Some(scope).filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
+    let scope = Some(scope).filter(|_| !options.has(Flag::Quiet));
+    let default = options.value(Flag::Default);
     let style = OutputStyle::Value { scope, name: name.clone(), default };
     Invocation::Request(ToolRequest::Read { subject, name }, style)
 }

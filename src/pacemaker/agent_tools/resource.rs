@@ -50,7 +50,8 @@ const OPTIONS: &[ToolOption<Flag>] = &[
 /// `instance` is the resource whose agent calls the tool. It is the default for `--resource`.
 pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invocation, UsageError> {
     let options = ParsedOptions::parse(arguments, OPTIONS)?;
-    let (named, node) = (options.value(Flag::Resource), options.value(Flag::Node));
+    let named = options.value(Flag::Resource);
+    let node = options.value(Flag::Node);
     let service = || named.clone().or_else(|| instance.map(str::to_owned)).ok_or(UsageError::NoResource);
     let request_with = |request, style| Ok(Invocation::Request(request, style));
     if options.has(Flag::Locate) {

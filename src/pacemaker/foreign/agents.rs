@@ -130,7 +130,8 @@ impl<'a> InstalledAgents<'a> {
             (_, Some("ocf")) => return None,
             _ => Vec::new(),
         };
-        let (mut operations, mut used) = (Vec::new(), BTreeSet::new());
+        let mut operations = Vec::new();
+        let mut used = BTreeSet::new();
         for (name, timeout, interval, role, depth, delay) in advice.into_iter().filter(|it| it.0 != "status") {
             let mut interval = interval.unwrap_or(Duration::from_secs(if name == "monitor" { 60 } else { 0 }));
             // pcs makes equal intervals distinct by adding seconds.

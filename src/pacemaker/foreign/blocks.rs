@@ -20,7 +20,8 @@ pub(super) struct ConfigBlock<'a> {
 
 /// Splits a line into words and braces. A quoted string is one word, and `#` or `!` starts a comment.
 fn tokens(line: &str) -> Vec<&str> {
-    let (mut found, mut rest) = (Vec::new(), line.trim_start());
+    let mut found = Vec::new();
+    let mut rest = line.trim_start();
     while !rest.is_empty() && !rest.starts_with(['#', '!']) {
         let length = match rest.as_bytes()[0] {
             b'{' | b'}' => 1,
@@ -39,7 +40,8 @@ fn tokens(line: &str) -> Vec<&str> {
 impl<'a> ConfigBlock<'a> {
     /// With `is_embedded`, the lines outside the known blocks are skipped.
     fn parse(text: &'a str, is_embedded: bool) -> Result<Self, (usize, &'static str)> {
-        let (mut outer, mut open) = (Vec::<Self>::new(), Self::default());
+        let mut outer = Vec::<Self>::new();
+        let mut open = Self::default();
         for (line, text) in (1..).zip(text.lines()) {
             if is_embedded && outer.is_empty() && !starts_block(text) {
                 continue;

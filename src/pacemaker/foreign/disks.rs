@@ -25,7 +25,9 @@ pub(super) fn devices_in(text: &str) -> DevicePaths {
     let text = text.replace('{', " { ").replace(';', " ");
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
     let all: Vec<&str> = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"')).collect();
-    let (mut devices, mut resource, mut volume) = (DevicePaths::new(), None, "0");
+    let mut devices = DevicePaths::new();
+    let mut resource = None;
+    let mut volume = "0";
     for window in all.windows(3) {
         let device = match *window {
             ["resource", name, "{"] => {
@@ -265,7 +267,8 @@ pub(super) fn indirect_users(configuration: &Configuration, holder: &str) -> Vec
     let reachable = |edges: &mut dyn Iterator<Item = (&str, &str)>| {
         let mut next = BTreeMap::<_, Vec<_>>::new();
         edges.for_each(|(from, to)| next.entry(top_level(from)).or_default().push(top_level(to)));
-        let (mut found, mut left) = (BTreeSet::new(), vec![own]);
+        let mut found = BTreeSet::new();
+        let mut left = vec![own];
         while let Some(id) = left.pop() {
             left.extend(next.get(&id).into_iter().flatten().filter(|it| found.insert(**it)));
         }

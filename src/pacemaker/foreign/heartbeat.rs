@@ -15,7 +15,8 @@ const SCRIPTS: [(&str, &str, &[&str]); 5] = [
 ];
 
 fn lines(text: &str) -> Vec<(usize, Vec<&str>)> {
-    let (mut found, mut is_continued) = (Vec::<(usize, Vec<&str>)>::new(), false);
+    let mut found = Vec::<(usize, Vec<&str>)>::new();
+    let mut is_continued = false;
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default().trim_end();
         let words = line.trim_end_matches('\\').split_whitespace();
@@ -46,8 +47,10 @@ pub(super) fn is_haresources(text: &str) -> bool {
 pub(super) fn steps(text: &str) -> ImportSteps {
     let mut steps = ImportSteps::new();
     for (number, (line, words)) in (1..).zip(lines(text)) {
-        let (group, mut found, mut members, mut volumes) =
-            (format!("group-{number}"), Vec::new(), Words::new(), Words::new());
+        let group = format!("group-{number}");
+        let mut found = Vec::new();
+        let mut members = Words::new();
+        let mut volumes = Words::new();
         for (place, word) in (1..).zip(&words[1..]) {
             let mut parts: Vec<&str> = word.split("::").collect();
             let script = if is_address(parts[0]) { "IPaddr" } else { parts.remove(0) };

@@ -127,7 +127,8 @@ fn route(entry: &ConfigBlock<'_>) -> Result<Pairs, Omission> {
         ("dev", "device"),
         ("table", "table"),
     ];
-    let (mut parameters, mut words) = (Pairs::new(), entry.words.iter());
+    let mut parameters = Pairs::new();
+    let mut words = entry.words.iter();
     while let Some(word) = words.next() {
         match names.iter().find(|(keyword, _)| keyword == word).and_then(|(_, name)| Some((name, words.next()?))) {
             Some((name, value)) => parameters.push(pair(name, value)),

@@ -203,7 +203,8 @@ impl<'a> LineReader<'a> {
         let first_word = first.split_whitespace().next().unwrap_or_default();
         // In prose, an apostrophe opens no string.
         let may_span = self.is_script || is_command || first_word == "echo" || shell::assignment(first_word).is_some();
-        let (start, length) = (self.next, whole.len());
+        let start = self.next;
+        let length = whole.len();
         let statements = loop {
             let result = shell::statements(&whole);
             let is_open = result.is_err() || ["&&", "||", "|"].iter().any(|operator| whole.ends_with(operator));

@@ -143,7 +143,9 @@ impl Importer {
 }
 
 fn report(builder: &Builder<'_>, mut remarks: Vec<String>) -> Imported {
-    let (mut comments, mut left_out, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut comments = Vec::new();
+    let mut left_out = Vec::new();
+    let mut seen = BTreeSet::new();
     for (place, message) in &builder.messages {
         let (text, list) = match message {
             ImportStep::Warning(warning) | ImportStep::Unrecognized(warning) => {

@@ -61,7 +61,8 @@ pub(super) fn without_markup(text: &str) -> String {
 }
 
 fn without_controls(line: &str) -> Vec<char> {
-    let (mut visible, mut characters) = (Vec::new(), line.chars());
+    let mut visible = Vec::new();
+    let mut characters = line.chars();
     while let Some(character) = characters.next() {
         match character {
             '\u{1b}' => {
@@ -142,7 +143,8 @@ pub(super) fn after_prompt(line: &str) -> Option<&str> {
     }
     let marks = line.char_indices().take_while(|(at, _)| *at < PROMPT_BYTES_MAX);
     for (at, mark) in marks.filter(|(_, mark)| "#$>%]:*+-.)`\u{279c}\u{276f}\u{2022}".contains(*mark)) {
-        let (before, after) = (&line[..at], &line[at + mark.len_utf8()..]);
+        let before = &line[..at];
+        let after = &line[at + mark.len_utf8()..];
         let is_bracketed = before.starts_with(['[', '(', '~']) && before.trim_end().ends_with(']');
         let words = before.split_whitespace().count();
         let is_host = words <= 2 && before.contains(['@', '~']) && !before.contains(['=', '"', '\'', '#']);

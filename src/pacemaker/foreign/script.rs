@@ -20,7 +20,8 @@ impl Script {
     pub(super) fn new(entries: Vec<ScriptEntry>, offset: usize, is_script: bool) -> Self {
         let mut script = Self { entries, ends: BTreeMap::new(), functions: BTreeMap::new(), offset, is_script };
         // `if` or `for` opens a block only once `then` or `do` follows; prose has these words too.
-        let (mut open, mut pending) = (Vec::<(usize, &str)>::new(), None);
+        let mut open = Vec::<(usize, &str)>::new();
+        let mut pending = None;
         for index in 0..script.entries.len() {
             let words = script.words(index);
             match words.first().map_or("", String::as_str) {
@@ -56,7 +57,8 @@ impl Script {
 
     /// The entries in the range that are one of these keywords, and are not inside a nested block.
     pub(super) fn keywords(&self, range: Range<usize>, wanted: &[&str]) -> Vec<usize> {
-        let (mut found, mut index) = (Vec::new(), range.start);
+        let mut found = Vec::new();
+        let mut index = range.start;
         while index < range.end {
             found
                 .extend(self.words(index).first().is_some_and(|word| wanted.contains(&word.as_str())).then_some(index));

@@ -51,7 +51,9 @@ impl Statement {
 
 /// Splits a line into statements. The error is a quote that is not closed.
 pub(super) fn statements(line: &str) -> Result<Vec<Statement>, char> {
-    let (mut found, mut current, mut rest) = (Vec::new(), Statement::default(), skip_blanks(line));
+    let mut found = Vec::new();
+    let mut current = Statement::default();
+    let mut rest = skip_blanks(line);
     while !rest.is_empty() && !is_comment(rest) {
         let operators = [("&&", Operator::And), ("||", Operator::Or), ("|", Operator::Pipe)];
         let mut operators = operators.into_iter().chain([(";", Operator::Sequence), ("&", Operator::Sequence)]);
@@ -77,7 +79,8 @@ pub(super) fn statements(line: &str) -> Result<Vec<Statement>, char> {
 
 /// Splits a line of crmsh, which has the shell's quotes but no operators or variables.
 pub(super) fn plain_words(line: &str) -> Result<Words, char> {
-    let (mut words, mut rest) = (Vec::new(), skip_blanks(line));
+    let mut words = Vec::new();
+    let mut rest = skip_blanks(line);
     while !rest.is_empty() && !is_comment(rest) {
         let end = word_length(rest, false)?;
         words.push(unquoted(&rest[..end]));
@@ -122,9 +125,11 @@ pub(super) fn placeholder(words: &[String]) -> Option<&String> {
 
 fn word_length(text: &str, is_shell: bool) -> Result<usize, char> {
     // The characters that close what is open, the innermost last.
-    let (mut open, mut at) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut at = 0;
     while let Some(character) = text[at..].chars().next() {
-        let (start, inside) = (at, open.last().copied());
+        let start = at;
+        let inside = open.last().copied();
         at += character.len_utf8();
         match (inside, character) {
             _ if inside == Some(character) => drop(open.pop()),
@@ -184,7 +189,8 @@ pub(super) fn value(word: &str, variables: &Variables) -> Option<String> {
 
 /// Expands the variables in a line of a here-document. An unknown value becomes a placeholder.
 pub(super) fn expand_text(line: &str, variables: &Variables) -> String {
-    let (mut text, mut rest) = (String::new(), line);
+    let mut text = String::new();
+    let mut rest = line;
     while let Some(at) = rest.find(['$', '`', '\\']) {
         text.push_str(&rest[..at]);
         rest = &rest[at..];
@@ -230,7 +236,10 @@ fn expand_braces(word: &str) -> Words {
 }
 
 fn fields(word: &str, variables: Option<&Variables>, splits: bool) -> Result<Words, UnknownValue> {
-    let (mut found, mut field, mut quote, mut rest) = (Vec::new(), None::<String>, None, word);
+    let mut found = Vec::new();
+    let mut field = None::<String>;
+    let mut quote = None;
+    let mut rest = word;
     while let Some(character) = rest.chars().next() {
         let mut length = character.len_utf8();
         match (quote, character, variables) {

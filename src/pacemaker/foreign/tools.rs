@@ -53,7 +53,8 @@ pub(super) fn steps(
 fn attribute(options: &GetoptOptions<'_>, fixed_name: Option<&str>) -> Option<Vec<ImportStep>> {
     let deleted = options.has(&["-D", "--delete", "--delete-attr"]).then_some("");
     let Some(value) = options.value(&["-v", "--update", "--attr-value"]).or(deleted) else { return Some(Vec::new()) };
-    let (lifetime, section) = (options.value(&["-l", "--lifetime"]), options.value(&["-t", "--type"]));
+    let lifetime = options.value(&["-l", "--lifetime"]);
+    let section = options.value(&["-t", "--type"]);
     if lifetime == Some("reboot") || section == Some("status") {
         return Some(vec![ImportStep::Warning(
             "an attribute that lasts until the node restarts is not imported".into(),
@@ -80,7 +81,8 @@ fn resource(options: &GetoptOptions<'_>) -> Option<Vec<ImportStep>> {
     let set = options.value(&["-p", "--set-parameter"]).map(|name| (name, options.value(&["-v", "--parameter-value"])));
     let deleted = options.value(&["-d", "--delete-parameter"]).map(|name| (name, Some("")));
     let is_promoted = options.has(&["--master", "--promoted"]);
-    let (moves, bans) = (options.has(&["-M", "--move", "--migrate"]), options.has(&["-B", "--ban"]));
+    let moves = options.has(&["-M", "--move", "--migrate"]);
+    let bans = options.has(&["-B", "--ban"]);
     Some(match (set.or(deleted), node) {
         (Some((name, value)), _) if options.has(&["-m", "--meta"]) => {
             options::meta_command(Some(id?), &[pair(name, value?)])

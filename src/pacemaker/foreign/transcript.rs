@@ -88,7 +88,8 @@ impl Interpreter {
             return self.steps.push((script.offset, unknown_condition()));
         }
         self.depth += 1;
-        let (mut index, mut chain) = (range.start, range.start);
+        let mut index = range.start;
+        let mut chain = range.start;
         while index < range.end && self.statements <= STATEMENTS_MAX {
             self.statements += 1;
             let end = script.ends.get(&index).copied().unwrap_or(index);
@@ -195,7 +196,8 @@ impl Interpreter {
         if end > index {
             return self.block(script, index, end);
         }
-        let (entry, line) = (&script.entries[index], script.line(index));
+        let entry = &script.entries[index];
+        let line = script.line(index);
         let steps = self.collect(|this| match &entry.kind {
             EntryKind::Shell(statement, _) => this.statement(script, index, statement),
             EntryKind::CrmPrompt(level, text) => {
@@ -217,7 +219,8 @@ impl Interpreter {
     }
 
     fn block(&mut self, script: &Script, start: usize, end: usize) {
-        let (words, line) = (script.words(start), script.line(start));
+        let words = script.words(start);
+        let line = script.line(start);
         let marks = script.keywords(start + 1..end, &["then", "do", "elif", "else"]);
         let body = marks.first().map_or(start, |mark| *mark);
         let list =

@@ -34,7 +34,8 @@ impl Resource {
         if !cfg!(debug_assertions) || self.connection.progress.next_tick.is_none() {
             return step(self);
         }
-        let (before, had_changed) = (self.reported_state(), std::mem::take(&mut self.out.may_have_changed));
+        let before = self.reported_state();
+        let had_changed = std::mem::take(&mut self.out.may_have_changed);
         step(self);
         if !self.out.may_have_changed {
             assert_eq!(before, self.reported_state(), "a routine step has changed the reported state");

@@ -184,7 +184,8 @@ impl Resource {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.user_isp == pause {
-                let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
+                let name = &self.settings.name;
+                let number = self.volumes[volume].settings.number;
                 let (code, next) = match (pause, view.peer_isp) {
                     (false, false) if view.aftr_isp => (ConfigurationRefusal::PausedByDependency, None),
                     (true, _) => (ConfigurationRefusal::PauseAlreadySet, None),

@@ -89,7 +89,8 @@ impl Commands {
         volume: Option<VolumeIndex>,
         peer: Option<PeerIndex>,
     ) -> Option<HandlerId> {
-        let (volume, peer) = (volume.map(|volume| volume.0), peer.map(|peer| peer.0));
+        let volume = volume.map(|volume| volume.0);
+        let peer = peer.map(|peer| peer.0);
         if !settings.has_handler(handler) {
             out.actions.push(Action::MissHandler { handler, volume, peer });
             return None;

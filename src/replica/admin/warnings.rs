@@ -66,7 +66,8 @@ impl Peer {
     ) -> Option<Finding> {
         let is_diskless = view.conn >= ConnectionState::Connected && view.pdsk <= DiskState::Failed;
         let reason = self.volumes[volume].handshake.refused_attach.filter(|_| is_diskless)?;
-        let (name, other) = (&settings.name, &self.settings.name);
+        let name = &settings.name;
+        let other = &self.settings.name;
         let number = local.settings.number;
         Some(Code::Replica.finding(
             name,
@@ -85,14 +86,17 @@ impl Peer {
         volume: VolumeIndex,
     ) -> Option<Finding> {
         use ConnectionState as C;
-        let (state, at) = (view.conn, &self.volumes[volume]);
+        let state = view.conn;
+        let at = &self.volumes[volume];
         let is_starting =
             matches!(state, C::StartingSyncS | C::StartingSyncT | C::WfBitMapS | C::WfBitMapT | C::WfSyncUuid);
         if !is_starting || now.since(at.resync.exchange_progress()) < STALLED_AFTER {
             return None;
         }
-        let (name, other) = (&settings.name, &self.settings.name);
-        let (number, on_disk) = (local.settings.number, local.in_flight);
+        let name = &settings.name;
+        let other = &self.settings.name;
+        let number = local.settings.number;
+        let on_disk = local.in_flight;
         let cause = if at.resync.running_handler().is_some() {
             "the before-resync handler on this node is still running".to_owned()
         } else if at.split_brain.needs_snapshot() && state == C::WfBitMapT {

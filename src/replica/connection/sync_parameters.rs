@@ -88,7 +88,8 @@ pub(crate) fn on_peer_algorithms(
             "csums-alg" => settings.digests.csums = Some(algorithm),
             _ => settings.verify_alg.clone_from(theirs),
         }
-        let (peer, name) = (&settings.name, theirs);
+        let peer = &settings.name;
+        let name = theirs;
         out.log(LogLevel::Info, format!("peer {peer}: using {option}: \"{name}\""));
     }
     Ok(())

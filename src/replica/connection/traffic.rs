@@ -92,7 +92,8 @@ impl Link {
     /// on the meta stream, and with a report on the data stream.
     pub(crate) fn sample(&mut self, out: &mut Output, is_in_sync: bool, has_writes: bool) -> Sample {
         let Traffic { data_receives, meta_receives, report, probes, .. } = self.traffic;
-        let (theirs, is_awaited) = (report.unwrap_or_default(), has_writes || !self.open_reads.is_empty());
+        let theirs = report.unwrap_or_default();
+        let is_awaited = has_writes || !self.open_reads.is_empty();
         let is_undelivered = theirs.delivered_bytes < self.queue.data_queued;
         let is_outstanding = is_awaited || is_undelivered;
         if is_outstanding {

@@ -135,7 +135,8 @@ impl Contents {
         }
         let target = volume_name(&cx.resource.name, cx.facts.number);
         if let Some(peer) = peer_with_newer_contents(&cx.facts) {
-            let (disk, other) = (cx.disk.state, cx.peer_names[peer]);
+            let disk = cx.disk.state;
+            let other = cx.peer_names[peer];
             let message = format!("the disk of {target} is {disk} here, so its contents cannot be checked");
             let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
             return Err(refusal.next(format!("resize --size {sectors} {target}    (on {other})")));

@@ -32,7 +32,8 @@ impl Disk {
 
     /// The runs of blocks that are out of sync with a peer, from block `from` on.
     pub(crate) fn marked_ranges(&self, peer: NodeId, mut from: u64) -> impl Iterator<Item = Range<u64>> {
-        let (slot, blocks) = (self.slot(peer.index()), self.bitmap.blocks());
+        let slot = self.slot(peer.index());
+        let blocks = self.bitmap.blocks();
         std::iter::from_fn(move || {
             let first = (from < blocks).then(|| self.bitmap.next_set(slot, BlockIndex(from)))??;
             from = self.bitmap.next_clear(slot, first).map_or(blocks, |end| end.0);
@@ -82,7 +83,8 @@ impl LocalDisk<'_> {
     pub(crate) fn set_bits_in_all_slots(&mut self, range: SectorRange) -> u64 {
         let Some(disk) = self.attached else { return 0 };
         let total = |disk: &Disk| (0..disk.bitmap.slots()).map(|slot| disk.bitmap.count(slot)).sum::<u64>();
-        let (before, (first, end)) = (total(disk), range.blocks_touched());
+        let before = total(disk);
+        let (first, end) = range.blocks_touched();
         disk.bitmap.set_everywhere(first, end, None);
         total(disk) - before
     }

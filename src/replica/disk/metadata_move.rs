@@ -252,7 +252,8 @@ impl Context<'_> {
     /// current location.
     pub(super) fn finish_interrupted_move(&mut self, old_superblock: Option<u64>) {
         let disk = self.disk.attached.as_mut().expect("attached");
-        let (facts, layout) = (disk.facts, disk.layout);
+        let facts = disk.facts;
+        let layout = disk.layout;
         if let Some(offset) = old_superblock {
             disk.start_move(facts, layout, offset, Step::ZeroOldSuperblock);
             self.zero_superblock(offset);
@@ -283,7 +284,9 @@ impl Context<'_> {
     fn take_move_step(&mut self, bytes: Bytes) -> Outcome {
         let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
-        let (new, old_bytes, new_bytes) = (moving.layout, disk.facts.data_bytes, moving.facts.data_bytes);
+        let new = moving.layout;
+        let old_bytes = disk.facts.data_bytes;
+        let new_bytes = moving.facts.data_bytes;
         match std::mem::replace(&mut moving.step, Step::Draining) {
             Step::Draining | Step::AwaitSnapshot => unreachable!("no operation is in flight while the move waits"),
             Step::ZeroNewSuperblock => {
@@ -323,7 +326,8 @@ impl Context<'_> {
         let Some(disk) = self.disk.attached.as_mut() else { return };
         let Some(moving) = disk.writer.moving.as_mut() else { return };
         (moving.step, disk.writer.may_have_lost_pages) = (Step::ReadLog, false);
-        let (offset, bytes) = (disk.layout.activity_log, u64::from(disk.layout.striping.ring_blocks()) * BLOCK);
+        let offset = disk.layout.activity_log;
+        let bytes = u64::from(disk.layout.striping.ring_blocks()) * BLOCK;
         let operation = DiskOperation::Read { area: Area::Metadata, offset, bytes };
         self.disk.submit_direct(self.out, Pending::Move(self.disk.volume), operation);
     }

@@ -270,7 +270,8 @@ impl LocalDisk<'_> {
             return;
         }
         record.writing = true;
-        let (offset, payload) = (disk.layout.activity_log_block_offset(record.number), record.record.clone());
+        let offset = disk.layout.activity_log_block_offset(record.number);
+        let payload = record.record.clone();
         let preflush = flushes && record.needs_preflush && !Mutant::MetadataWithoutPreflush.active();
         self.counters.activity_writes += 1;
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: flushes };
@@ -355,7 +356,8 @@ impl Context<'_> {
         let sealable = disk.sealable_pages();
         disk.writer.bitmap_check.on_superblock_write(&mut block, sealable);
         disk.writer.writing = Some(disk.writer.version);
-        let (pending, offset) = (Pending::Superblock(self.disk.volume), disk.layout.superblock);
+        let pending = Pending::Superblock(self.disk.volume);
+        let offset = disk.layout.superblock;
         self.disk.write_metadata(self.out, pending, offset, Bytes::copy_from_slice(&block), flushes);
     }
 }

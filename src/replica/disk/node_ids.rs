@@ -25,7 +25,8 @@ impl Backing {
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
     pub(super) fn swap_node_ids(&self, cx: &mut Context<'_>, superblock: &mut Superblock) {
         let Some(peer) = cx.resource.sole_peer().filter(|_| !cx.facts.has_slot_map) else { return };
-        let (own, other) = (cx.resource.node_id, peer.node_id);
+        let own = cx.resource.node_id;
+        let other = peer.node_id;
         if !self.may_swap_node_ids || superblock.node_id != Some(other) {
             return;
         }

@@ -118,7 +118,8 @@ impl Store {
         let verdict = ownership.expected.check(found.as_ref());
         ownership.expected.label.owner.id = ownership.expected.id_for(found.as_ref());
         let Some(Label { owner, .. }) = found else { return Ok(()) };
-        let (target, path) = (ownership.expected.label.owner.to_string(), settings.backing_device.clone());
+        let target = ownership.expected.label.owner.to_string();
+        let path = settings.backing_device.clone();
         let path = path.unwrap_or_default();
         ownership.is_confirmed = true;
         let refuse = |message: String, next: String| {
@@ -224,7 +225,8 @@ mod tests {
     const RANDOM: u64 = 99;
 
     fn label(id: u64, resource: &str, volume: u16, [data, metadata]: [&str; 2]) -> Label {
-        let (data_store, metadata_store) = (StoreId::new(1, data), StoreId::new(1, metadata));
+        let data_store = StoreId::new(1, data);
+        let metadata_store = StoreId::new(1, metadata);
         Label { owner: Owner::new(id, resource, volume), data_store, metadata_store }
     }
 

@@ -105,7 +105,8 @@ impl Store {
 impl Disk {
     /// The parts of its stores that this disk uses.
     pub(crate) fn store_use(&self) -> StoreUse {
-        let (layout, sectors) = (&self.layout, self.superblock.effective_size_sectors);
+        let layout = &self.layout;
+        let sectors = self.superblock.effective_size_sectors;
         let (data_bytes, metadata_bytes) = match layout.placement {
             Placement::Internal => {
                 let end = layout.superblock + METADATA_BLOCK_BYTES as u64;

@@ -25,7 +25,8 @@ use crate::index::VolumeIndex;
 impl Ticketed {
     /// The time at which the operation exceeds `disk_timeout`, if that applies to it. A zero timeout is none.
     pub(crate) fn deadline(&self, disk_timeout: impl FnOnce(&Pending) -> Duration) -> Option<Instant> {
-        let (since, limit) = (self.since?, disk_timeout(&self.pending));
+        let since = self.since?;
+        let limit = disk_timeout(&self.pending);
         (!limit.is_zero() && !self.is_abandoned()).then(|| since + limit)
     }
 
@@ -106,7 +107,8 @@ impl Backing {
 
     /// Logs that the disk has exceeded `disk-timeout`, and records that as the reason for the detach.
     pub(crate) fn report_timeout(&mut self, cx: &mut Context<'_>) {
-        let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);
+        let number = cx.facts.number;
+        let limit = cx.disk.settings.disk_timeout;
         let message =
             format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
         self.detach_reason = Some((DetachCause::Other, message.clone()));

@@ -51,7 +51,8 @@ impl Resource {
             let own = own.filter(|it| it.volume == volume && (it.local == Local::Running || !it.is_completed()));
             own.map(|it| it.range).chain(self.receiver.write_ranges(volume)).collect()
         };
-        let (state, peers) = (&mut self.volumes[volume], &mut self.peers);
+        let state = &mut self.volumes[volume];
+        let peers = &mut self.peers;
         let mut context = Context {
             out: &mut self.out,
             peer,

@@ -41,7 +41,8 @@ impl Resource {
     pub(crate) fn on_disk_event(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
         match self.pending[ticket].pending {
             Pending::LocalRead(key) => {
-                let (volume, range) = (self.requests.read_volume(key), self.requests.piece_range(key));
+                let volume = self.requests.read_volume(key);
+                let range = self.requests.piece_range(key);
                 ChecksumDriver::new(self, volume.0).check_direct_read(ticket, range, result);
             }
             _ => self.on_disk(ticket, result, Vec::new()),
@@ -152,7 +153,8 @@ impl ChecksumDriver<'_> {
 
     #[inline]
     pub(crate) fn on_completed(&mut self, task: ChecksumTask, result: Result<Bytes, DiskError>) {
-        let (now, volume) = (self.resource.out.now, self.volume);
+        let now = self.resource.out.now;
+        let volume = self.volume;
         match task {
             ChecksumTask::Io(id) => {
                 if result.is_err() {
@@ -230,7 +232,8 @@ impl ChecksumDriver<'_> {
         {
             self.resource.requests.writes[write].has_unreadable_block = true;
         }
-        let (resource, volume) = (&mut *self.resource, self.volume);
+        let resource = &mut *self.resource;
+        let volume = self.volume;
         let (result, findings) = match (&resource.pending[ticket].pending, result) {
             (Pending::Checksums(_, ChecksumTask::Query(id)), result) => {
                 resource.volumes[volume].backing.checksums.queries.reply(*id, result);

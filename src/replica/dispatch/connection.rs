@@ -126,8 +126,8 @@ impl Resource {
     /// True if the data stream must not be read now.
     pub(crate) fn must_throttle(&self, peer: PeerIndex) -> bool {
         let Some(link) = self.peers[peer].link() else { return false };
-        let (load, buffers_max) =
-            (self.peers[peer].receive_load(&self.receiver), self.peers[peer].settings.buffers_max);
+        let load = self.peers[peer].receive_load(&self.receiver);
+        let buffers_max = self.peers[peer].settings.buffers_max;
         let is_too_much =
             |load| link.must_throttle(load, buffers_max, || self.receiver.has_open_conflict(self.role, peer));
         if !is_too_much(load) {
@@ -213,7 +213,8 @@ impl Resource {
     }
 
     fn on_link_timer(&mut self, peer: PeerIndex) {
-        let (now, oldest_wait) = (self.out.now, self.oldest_wait(peer));
+        let now = self.out.now;
+        let oldest_wait = self.oldest_wait(peer);
         let state = &mut self.peers[peer];
         let Some(link) = state.connection.link_mut() else { return };
         if let Err(failure) = link.on_timer(&mut self.out, &state.settings, oldest_wait) {

@@ -39,7 +39,8 @@ impl Resource {
         if self.park_if_requested(peer, &packet) {
             return;
         }
-        let (own_features, volumes) = (self.own_features(peer), self.volumes.len());
+        let own_features = self.own_features(peer);
+        let volumes = self.volumes.len();
         let state = &mut self.peers[peer];
         let Some(link) = state.connection.link_mut() else { return };
         let mut context = Context {
@@ -142,8 +143,8 @@ impl Resource {
 impl Resource {
     /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
     pub(super) fn send_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, c_size: Option<u64>, flags: u16) {
-        let (local, has_limits) =
-            (self.peers[peer].local_sizes(&self.volumes[volume]), self.peers[peer].has_feature(Features::WSAME));
+        let local = self.peers[peer].local_sizes(&self.volumes[volume]);
+        let has_limits = self.peers[peer].has_feature(Features::WSAME);
         let sizes = self.peers[peer].volumes[volume].connection.announce_sizes(local, has_limits, c_size, flags);
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
@@ -157,10 +158,8 @@ impl Resource {
                 "the peer announced a volume after the handshake",
             );
         }
-        let (local, is_connected) = (
-            self.peers[peer].local_sizes(&self.volumes[volume]),
-            self.view(volume, peer).conn >= ConnectionState::Connected,
-        );
+        let local = self.peers[peer].local_sizes(&self.volumes[volume]);
+        let is_connected = self.view(volume, peer).conn >= ConnectionState::Connected;
         match self.peers[peer].volumes[volume].connection.on_sizes(&mut self.out, local, is_connected, theirs) {
             sizes::Outcome::Continue => {}
             sizes::Outcome::Diskless { sectors, must_reply } => {
@@ -211,15 +210,17 @@ impl Resource {
     }
 
     pub(crate) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
-        let (version, is_connected) =
-            (self.peers[peer].version(), self.view(volume, peer).conn >= ConnectionState::Connected);
-        let (out, state) = (&mut self.out, &mut self.peers[peer]);
+        let version = self.peers[peer].version();
+        let is_connected = self.view(volume, peer).conn >= ConnectionState::Connected;
+        let out = &mut self.out;
+        let state = &mut self.peers[peer];
         if let Err(failure) =
             sync_parameters::on_peer_algorithms(out, &mut state.settings, theirs, version, is_connected)
         {
             return self.fail_link(peer, failure);
         }
-        let (settings, name) = (&self.volumes[volume].settings, &state.settings.name);
+        let settings = &self.volumes[volume].settings;
+        let name = &state.settings.name;
         if let Some(rate) = state.volumes[volume].connection.on_peer_rate(out, settings, name, theirs, version) {
             self.peers[peer].volumes[volume].set_sync_rate(rate);
         }

@@ -71,7 +71,8 @@ fn route_to(resource: &Resource, peer: PeerIndex) -> Option<Route> {
 fn facts(resource: &Resource, volume: VolumeIndex) -> Facts {
     let local = &resource.volumes[volume];
     let partner = |peer: PeerIndex| {
-        let (route, remote) = (route_to(resource, peer)?, &resource.peers[peer]);
+        let route = route_to(resource, peer)?;
+        let remote = &resource.peers[peer];
         let mut relation = resource.rules.relation((local, volume), (remote, peer), resource.view(volume, peer))?;
         // A continued promotion must also keep the writes that were not flushed.
         relation.is_crash_witness &= !resource.commands.resume.has_inherited_promotion();
@@ -162,7 +163,8 @@ pub(crate) fn on_message(resource: &mut Resource, volume: VolumeIndex, peer: Pee
 /// Handles the packet, and returns true, if it is the reply to a plain read that healing has sent.
 #[inline]
 pub(super) fn take_plain_reply(resource: &mut Resource, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) -> bool {
-    let (healing, remote) = (&mut resource.volumes[volume].healing, &mut resource.peers[peer]);
+    let healing = &mut resource.volumes[volume].healing;
+    let remote = &mut resource.peers[peer];
     let (block_id, data) = match packet {
         Packet::DataReply(reply) if healing.has_issued(reply.block_id.to_u64() ^ PLAIN_READ) => {
             (reply.block_id, remote.is_digest_valid(&reply.digest, &reply.payload).then(|| reply.payload.clone()))

@@ -107,7 +107,8 @@ impl Resource {
         if self.peers[peer].connection.probation.fault().is_none() {
             return;
         }
-        let (now, is_needed) = (self.out.now, self.needs_more_copies());
+        let now = self.out.now;
+        let is_needed = self.needs_more_copies();
         let state = &mut self.peers[peer];
         if self.role != Role::Primary || !self.out.automatic.request_timeout || state.connection.is_off() {
             state.connection.probation = Probation::default();
@@ -115,7 +116,8 @@ impl Resource {
             self.out.log(LogLevel::Info, format!("the copy on {} may return", state.settings.name));
         }
         let probation = &state.connection.probation;
-        let (is_over, wants_probe) = (probation.fault().is_none(), probation.wants_probe(now, is_needed));
+        let is_over = probation.fault().is_none();
+        let wants_probe = probation.wants_probe(now, is_needed);
         self.connection.progress.wake(now);
         if is_over && !state.connection.is_off() {
             state.connection.set_reason(None);

@@ -231,21 +231,24 @@ impl Resource {
 
     fn sample_peer(&mut self, peer: PeerIndex) -> Option<Sample> {
         let is_judged = self.is_synchronous_copy(peer);
-        let (is_in_sync, has_writes) = (self.is_peer_in_sync(peer), self.oldest_wait(peer).is_some());
+        let is_in_sync = self.is_peer_in_sync(peer);
+        let has_writes = self.oldest_wait(peer).is_some();
         let link = self.peers[peer].link_mut().filter(|link| is_judged && link.has_progress())?;
         Some(link.sample(&mut self.out, is_in_sync, has_writes))
     }
 
     /// The monitor's verdict on a peer, unless an option overrides it or the peer has the only good copy of a pair.
     fn fault_of(&self, peer: PeerIndex) -> Option<CopyFault> {
-        let (fault, automatic) = (self.connection.progress.monitor.fault(OWN + 1 + peer.0)?, self.out.automatic);
+        let fault = self.connection.progress.monitor.fault(OWN + 1 + peer.0)?;
+        let automatic = self.out.automatic;
         let is_automatic = if fault == CopyFault::LinkSilent { automatic.ping } else { automatic.request_timeout };
         let can_continue = self.rules.follow_view() || self.is_own_copy_in_sync();
         (is_automatic && can_continue && self.peers[peer].link().is_some()).then_some(fault)
     }
 
     fn leave_behind(&mut self, peer: PeerIndex, fault: CopyFault) {
-        let (name, reason) = (&self.peers[peer].settings.name, DisconnectReason::peer_left_behind(fault));
+        let name = &self.peers[peer].settings.name;
+        let reason = DisconnectReason::peer_left_behind(fault);
         self.out.log(LogLevel::Warn, format!("connection to {name}: {reason}"));
         if !Mutant::ReadmitWithoutProbe.active() {
             self.peers[peer].connection.probation.on_fault(self.out.now, fault);

@@ -34,7 +34,8 @@ impl Resource {
         peer: PeerIndex,
         call: impl FnOnce(&mut ReceiverState, &mut Context<'_>) -> T,
     ) -> T {
-        let (must_throttle, version) = (self.must_throttle(peer), self.peers[peer].version());
+        let must_throttle = self.must_throttle(peer);
+        let version = self.peers[peer].version();
         let socket = self.peers[peer].link().map(|link| link.data_socket());
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
@@ -94,9 +95,11 @@ impl Resource {
         peer: PeerIndex,
         call: impl FnOnce(&mut PeerVolumeReceiver, &mut ThrottleContext<'_>) -> T,
     ) -> T {
-        let (now, view, left) = (self.out.now, self.view(volume, peer), self.bits_left(volume, peer));
-        let (settings, at) =
-            (&self.rules.resync_rate(volume, peer, &self.volumes[volume]), &mut self.peers[peer].volumes[volume]);
+        let now = self.out.now;
+        let view = self.view(volume, peer);
+        let left = self.bits_left(volume, peer);
+        let settings = &self.rules.resync_rate(volume, peer, &self.volumes[volume]);
+        let at = &mut self.peers[peer].volumes[volume];
         let is_automatic = self.out.automatic.resync_rate;
         let mut context =
             ThrottleContext { now, view, is_automatic, left, settings, resync: &at.resync, counters: &mut at.counters };
@@ -127,7 +130,8 @@ impl Resource {
         peer: PeerIndex,
         incoming: Result<IncomingWrite, DisconnectReason>,
     ) {
-        let (view, capacity) = (self.view(volume, peer), self.volumes[volume].device_sectors);
+        let view = self.view(volume, peer);
+        let capacity = self.volumes[volume].device_sectors;
         let incoming = match incoming
             .and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.peers[peer].version()))
         {
@@ -142,7 +146,8 @@ impl Resource {
             self.mark_out_of_sync(volume, range);
             self.ensure_primary_ind(volume);
         }
-        let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless, pending });
+        let from = &mut self.peers[peer];
+        let header = WriteHeader { volume, peer, range, for_diskless, pending };
         let key =
             self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
         self.with_receiver(volume, peer, |receiver, context| receiver.on_write_received(context, key));

@@ -48,7 +48,8 @@ impl Resource {
         peer: PeerIndex,
         call: impl FnOnce(&mut Syncer<'_>, &mut Context<'_>) -> T,
     ) -> T {
-        let (facts, must_throttle) = (self.resync_facts(volume, peer), self.must_throttle(peer));
+        let facts = self.resync_facts(volume, peer);
+        let must_throttle = self.must_throttle(peer);
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
         let mut context = Context {

@@ -197,9 +197,12 @@ impl Resource {
         if self.peers[peer].split_brain.resolution_deadline().is_none() {
             return;
         }
-        let (own_features, own_protocol) = (self.own_features(peer), self.peers[peer].own_protocol());
+        let own_features = self.own_features(peer);
+        let own_protocol = self.peers[peer].own_protocol();
         let may_discard = self.commands.may_discard_own_data(&self.volumes);
-        let (out, random, state) = (&mut self.out, &mut self.random, &mut self.peers[peer]);
+        let out = &mut self.out;
+        let random = &mut self.random;
+        let state = &mut self.peers[peer];
         let settings = &state.settings;
         let mut context = listener::Context { out, random, peer, settings, own_features, own_protocol, may_discard };
         let Some(accepted) = state.split_brain.on_received(&mut context, socket, bytes.clone()) else { return };

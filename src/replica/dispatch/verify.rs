@@ -32,10 +32,8 @@ impl Resource {
         volume: VolumeIndex,
         peer: PeerIndex,
     ) -> (&mut VerifyState, &mut VolumeVerify, &mut PeerVolumeVerify, Context<'_>) {
-        let (facts, must_throttle) = (
-            self.peers[peer].verify_facts(self.view(volume, peer), &self.volumes[volume], volume, peer),
-            self.must_throttle(peer),
-        );
+        let facts = self.peers[peer].verify_facts(self.view(volume, peer), &self.volumes[volume], volume, peer);
+        let must_throttle = self.must_throttle(peer);
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
         let context = Context {
@@ -213,14 +211,14 @@ impl Resource {
     }
 
     pub(crate) fn continue_comparison(&mut self, key: ComparisonKey) {
-        let (volume, peer) =
-            (self.rules.pair().verify.comparison_volume(key), self.rules.pair().verify.comparison_peer(key));
+        let volume = self.rules.pair().verify.comparison_volume(key);
+        let peer = self.rules.pair().verify.comparison_peer(key);
         self.with_verifier(volume, peer, |verifier, context| verifier.continue_comparison(context, key));
     }
 
     pub(super) fn on_comparison_read(&mut self, key: ComparisonKey, result: Result<Bytes, DiskError>) {
-        let (volume, peer) =
-            (self.rules.pair().verify.comparison_volume(key), self.rules.pair().verify.comparison_peer(key));
+        let volume = self.rules.pair().verify.comparison_volume(key);
+        let peer = self.rules.pair().verify.comparison_peer(key);
         self.run_verifier(volume, peer, |verifier, context| verifier.on_read(context, key, result.as_ref().ok()));
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Read);
@@ -252,12 +250,14 @@ impl Resource {
     }
 
     pub(crate) fn continue_repair_run(&mut self, key: RunKey) {
-        let (volume, peer) = (self.rules.pair().verify.run_volume(key), self.rules.pair().verify.run_peer(key));
+        let volume = self.rules.pair().verify.run_volume(key);
+        let peer = self.rules.pair().verify.run_peer(key);
         self.with_repairer(volume, peer, |repairer, context| repairer.continue_run(context, key));
     }
 
     pub(super) fn on_repair_io(&mut self, key: RunKey, result: Result<Bytes, DiskError>) {
-        let (volume, peer) = (self.rules.pair().verify.run_volume(key), self.rules.pair().verify.run_peer(key));
+        let volume = self.rules.pair().verify.run_volume(key);
+        let peer = self.rules.pair().verify.run_peer(key);
         let done = self.with_repairer(volume, peer, |repairer, context| repairer.on_disk(context, key, result));
         if let Err((error, attempt)) = done {
             self.on_data_error(volume, &error, attempt);

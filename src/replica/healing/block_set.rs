@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_full_set_loses_no_block() {
-        let (mut set, mut blocks) = (BlockSet::default(), (0..3000).map(|number| number * number));
+        let mut set = BlockSet::default();
+        let mut blocks = (0..3000).map(|number| number * number);
         blocks.clone().for_each(|block| set.insert(block..block + 1));
         assert!(set.0.len() <= RANGES_MAX);
         assert!(blocks.all(|block| set.contains(block)));

@@ -192,6 +192,7 @@ pub(super) fn report_of(first: u64, data: Bytes, findings: Option<&[Finding]>) -
 
 /// The data of the report's block with this index, if the report has data.
 pub(super) fn block_of(report: &Report, index: usize) -> Option<Bytes> {
-    let (start, length) = (index * BLOCK_BYTES as usize, report.data.len());
+    let start = index * BLOCK_BYTES as usize;
+    let length = report.data.len();
     (start < length).then(|| report.data.slice(start..length.min(start + BLOCK_BYTES as usize)))
 }

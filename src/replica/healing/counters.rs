@@ -42,7 +42,8 @@ impl Counters {
 
     pub(super) fn count_lost_checksums(&mut self, cx: &mut Context<'_>, blocks: &Range<u64>) {
         self.lost_checksums += blocks.end - blocks.start;
-        let (number, bytes) = (cx.disk.settings.number, bytes_of(blocks));
+        let number = cx.disk.settings.number;
+        let bytes = bytes_of(blocks);
         let message = format!(
             "volume {number}: the checksums of bytes {bytes} are unreadable or wrong, and are recovered from the other copies"
         );

@@ -25,7 +25,8 @@ pub(super) enum Decision {
 /// Returns a decision for each copy. `is_crash_witness(copy, other)` is true if `other`, although marked, has every
 /// flushed write, and the block has not been used on `copy` since its crash.
 pub(super) fn decide(reports: &[BlockReport], is_crash_witness: impl Fn(usize, usize) -> bool) -> Vec<Decision> {
-    let (mut reports, mut decisions) = (reports.to_vec(), vec![Decision::Unresolved; reports.len()]);
+    let mut decisions = vec![Decision::Unresolved; reports.len()];
+    let mut reports = reports.to_vec();
     // A copy that the first pass has made good can help another one in the second.
     for copy in (0..reports.len()).chain(0..reports.len()) {
         if matches!(decisions[copy], Decision::Unresolved | Decision::Undecided) {

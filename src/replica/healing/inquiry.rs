@@ -104,7 +104,8 @@ impl Inquiry {
         subject: Subject,
         is_second: bool,
     ) -> Option<Self> {
-        let (range, mut participants) = (cx.sectors_of(&blocks)?, Vec::new());
+        let range = cx.sectors_of(&blocks)?;
+        let mut participants = Vec::new();
         if cx.facts.disk.is_some() {
             cx.read(id, range);
             let was_current = blocks.clone().map(|_| true).collect();
@@ -116,7 +117,8 @@ impl Inquiry {
             });
         }
         for partner in cx.facts.partners().filter(|partner| partner.relation.is_readable) {
-            let (route, place) = (partner.route, Place::Peer(partner.route));
+            let route = partner.route;
+            let place = Place::Peer(partner.route);
             let is_distant = partner.relation.is_distant && subject.place() != Some(place);
             let is_asked = is_second || !is_distant;
             if is_asked && partner.has_healing {

@@ -115,7 +115,8 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn begin(cx: &mut Context<'_>, id: u64, task: Task, blocks: Range<u64>) -> Self {
-        let (range, mut lock) = (cx.sectors_of(&blocks), FixLock::default());
+        let range = cx.sectors_of(&blocks);
+        let mut lock = FixLock::default();
         let may_delegate =
             !cx.facts.is_primary && !cx.facts.is_only_copy() && task.subject() == Subject::Checked(Place::Local);
         let primary = cx.facts.partners().find(|it| may_delegate && it.is_primary && it.has_healing);
@@ -189,7 +190,9 @@ impl Job {
     }
 
     fn next_stage(&mut self, cx: &mut Context<'_>, shared: &mut Shared, may_start: bool) -> Option<Stage> {
-        let (range, subject, waited) = (self.range?, self.task.subject(), cx.out.now.since(self.since));
+        let range = self.range?;
+        let subject = self.task.subject();
+        let waited = cx.out.now.since(self.since);
         let is_lost =
             subject.place().is_some_and(|place| !is_present(cx, place)) || cx.sectors_of(&self.blocks) != self.range;
         let is_late = matches!(self.task, Task::Engine(_)) && waited >= ENGINE_TIMEOUT;
@@ -238,7 +241,8 @@ impl Job {
         }
         self.id = shared.next_id();
         self.resolution.taken_back.clear();
-        let (mut local, mut awaited) = (LocalFixes::default(), Vec::new());
+        let mut local = LocalFixes::default();
+        let mut awaited = Vec::new();
         for copy in all {
             mark_healed_in_checkpoints(cx, blocks.clone(), copy);
             shared.counters.unverified += copy.unverified_replacements(all);
@@ -276,7 +280,8 @@ impl Job {
     fn resolve_subject(&mut self, cx: &Context<'_>, blocks: Range<u64>, copy: &Judged, all: &[Judged]) -> Vec<Fix> {
         let mut fixes = Vec::new();
         for (index, block) in blocks.enumerate() {
-            let (entry, found) = (copy.report.blocks[index].entry, block_of(&copy.report, index).unwrap_or_default());
+            let entry = copy.report.blocks[index].entry;
+            let found = block_of(&copy.report, index).unwrap_or_default();
             let remedy = copy.remedy(all, index).or_else(|| self.last_resort(cx, entry, &found));
             if remedy.is_none() && copy.decisions[index] != Decision::Good {
                 self.resolution.findings.push(Finding { block, entry });

@@ -201,7 +201,8 @@ impl Healing {
     }
 
     pub(super) fn status(&self, volume: u16, blocks: u64, bad: &BTreeSet<u64>) -> ChecksumStatus {
-        let (scrub, counters) = (self.scrub.status(blocks), &self.shared.counters);
+        let scrub = self.scrub.status(blocks);
+        let counters = &self.shared.counters;
         let unhealed = bad.iter().filter(|block| !self.scrub.is_untried(**block));
         let is_busy = scrub.is_busy || self.has_jobs();
         ChecksumStatus {
@@ -435,7 +436,8 @@ impl Reader {
     fn update(&mut self, first: u64, resolution: Resolution) {
         let mut data = BytesMut::from(std::mem::take(&mut self.data));
         data.resize(self.range.bytes() as usize, 0);
-        let (own, resolved) = (self.range.start.byte(), first * BLOCK_BYTES);
+        let own = self.range.start.byte();
+        let resolved = first * BLOCK_BYTES;
         let to = &mut data[resolved.saturating_sub(own) as usize..];
         let from = resolution.data.get(own.saturating_sub(resolved) as usize..).unwrap_or_default();
         let length = to.len().min(from.len());

@@ -280,7 +280,8 @@ impl Scrub {
     }
 
     fn queue_unresolved(&mut self, cx: &Context<'_>) {
-        let (now, situation) = (cx.out.now, (cx.facts.is_primary, cx.facts.partners));
+        let now = cx.out.now;
+        let situation = (cx.facts.is_primary, cx.facts.partners);
         let has_changed = self.situation.replace(situation) != Some(situation);
         if has_changed {
             (self.next_step_at, self.retries) = (now + QUIET_TIME, 0);
@@ -291,7 +292,8 @@ impl Scrub {
             self.retry();
         }
         // A write or a repair may have decided them.
-        let ((checked_at, written), now_written) = (self.undecided_check, cx.disk.counters.sectors_written);
+        let (checked_at, written) = self.undecided_check;
+        let now_written = cx.disk.counters.sectors_written;
         if may_succeed && written != now_written && self.due.is_empty() && now.since(checked_at) >= RETRY_DELAY {
             self.undecided_check = (now, now_written);
             self.undecided.iter().for_each(|block| self.due.insert(*block..block + 1));
@@ -349,7 +351,8 @@ impl Scrub {
             cx.disk.amend(cx.out, pending, Amendment::CheckTable { blocks: blocks.clone() });
         }
         cx.read(id, range);
-        let (since, in_flight) = (cx.out.now, 1 + usize::from(is_of_pass));
+        let since = cx.out.now;
+        let in_flight = 1 + usize::from(is_of_pass);
         self.step = Some(Step {
             id,
             blocks,
@@ -379,8 +382,8 @@ impl Scrub {
         }
         self.save_by(now + SAVE_INTERVAL);
         let is_busy = std::mem::replace(&mut self.requests, cx.facts.requests) != cx.facts.requests;
-        let (bytes, rate) =
-            ((step.blocks.end - step.blocks.start) * BLOCK_BYTES, shared.schedule.and_then(|it| it.options.rate));
+        let bytes = (step.blocks.end - step.blocks.start) * BLOCK_BYTES;
+        let rate = shared.schedule.and_then(|it| it.options.rate);
         self.next_step_at = self.next_step_at.max(now + pause_after(bytes, now.since(step.since), rate, is_busy));
     }
 
@@ -392,14 +395,17 @@ impl Scrub {
         if let Some(disk) = cx.disk.usable() {
             disk.bitmap.mark_all_dirty();
         }
-        let (number, bad) = (cx.disk.settings.number, cx.facts.bad_blocks);
+        let number = cx.disk.settings.number;
+        let bad = cx.facts.bad_blocks;
         let level = if bad > 0 { LogLevel::Error } else { LogLevel::Info };
         cx.out.log(level, format!("volume {number}: scrub done, {bad} bad blocks remain"));
     }
 
     fn reply_to_commands(&mut self, cx: &mut Context<'_>) {
-        let (has_work, is_healing) = (self.has_work(), self.is_healing());
-        let (number, left) = (cx.disk.settings.number, cx.facts.bad_blocks + self.undecided_blocks());
+        let has_work = self.has_work();
+        let is_healing = self.is_healing();
+        let number = cx.disk.settings.number;
+        let left = cx.facts.bad_blocks + self.undecided_blocks();
         for (id, _) in self.commands.extract_if(.., |(_, accepts)| if *accepts { !is_healing } else { !has_work }) {
             let kib = left * BLOCK_BYTES / 1024;
             let message = format!("{kib} KiB of volume {number} are damaged, and no copy could heal them");

@@ -261,7 +261,8 @@ mod tests {
         };
         check(&introduction("c", None, 7), wrong_name("a", "c"));
         check(&Introduction { resource: "logs".into(), ..introduction("a", None, 7) }, wrong_name("data", "logs"));
-        let (own, found) = (MembershipEpoch { number: 1, random: 5 }, MembershipEpoch { number: 1, random: 6 });
+        let own = MembershipEpoch { number: 1, random: 5 };
+        let found = MembershipEpoch { number: 1, random: 6 };
         check(
             &Introduction { membership_epoch: found, ..introduction("a", None, 7) },
             Verdict::Refuse(Rejection::MembershipEpoch { own, found }),

@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn back_off_grows_with_each_relapse_and_is_forgotten_after_a_healthy_period() {
-        let (mut probation, mut now) = (Probation::default(), 0);
+        let mut probation = Probation::default();
+        let mut now = 0;
         for (healthy, back_off) in [(0, 1), (20, 8), (20, 30), (20, 120), (20, 300), (20, 300), (300, 1)] {
             probation.on_fault(at(now + healthy), CopyFault::DiskHung);
             now += healthy + back_off;

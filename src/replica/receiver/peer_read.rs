@@ -58,7 +58,8 @@ impl ReceiverState {
         let Some(socket) = context.socket else { return Ok(()) };
         context.of_peer.begin_serving(range.bytes());
         let (held, is_granted) = context.locks.hold(range, Kind::PeerRead, Owner::PeerRead(self.reads.vacant_key()));
-        let (volume, peer) = (context.disk.volume, context.peer);
+        let volume = context.disk.volume;
+        let peer = context.peer;
         let key = self.reads.insert(PeerRead { volume, peer, range, block_id: request.block_id, socket, held });
         if is_granted {
             self.start_read(context, key);

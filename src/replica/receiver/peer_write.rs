@@ -284,8 +284,10 @@ impl ReceiverState {
         if context.disk.usable().is_none() {
             return Outcome::Refused("no disk");
         }
-        let (fua, preflush) = (write.flags.contains(DataFlags::FUA), write.flags.contains(DataFlags::FLUSH));
-        let (range, offset) = (write.header.range, write.header.range.start.byte());
+        let fua = write.flags.contains(DataFlags::FUA);
+        let preflush = write.flags.contains(DataFlags::FLUSH);
+        let range = write.header.range;
+        let offset = write.header.range.start.byte();
         let operation = match &write.content {
             Content::Data(payload) => {
                 DiskOperation::Write { area: Area::Data, offset, payload: payload.clone(), preflush, fua }

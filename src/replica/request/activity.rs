@@ -32,7 +32,9 @@ impl Resource {
     /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
     pub(crate) fn on_write_locked(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
-        let (volume, range, pin) = (state.volume, state.range, state.pin);
+        let volume = state.volume;
+        let range = state.range;
+        let pin = state.pin;
         let waits_elsewhere = state.waiting_for_log
             || state.partial_check.is_reading
             || self.volumes[volume].requests.postponed.contains(&write);
@@ -121,7 +123,8 @@ impl Resource {
 impl Write {
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
     pub(crate) fn unpin(&mut self, volumes: &mut Volumes) {
-        let (volume, range) = (self.volume, self.range);
+        let volume = self.volume;
+        let range = self.range;
         if let Some(incarnation) = self.pin.take() {
             volumes[volume].unpin_extents(incarnation, range);
         }

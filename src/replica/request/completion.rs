@@ -57,7 +57,8 @@ impl Resource {
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
     pub(crate) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
-        let (volume, range) = (self.requests.writes[write].volume, self.requests.writes[write].range);
+        let volume = self.requests.writes[write].volume;
+        let range = self.requests.writes[write].range;
         let old = self.requests.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {
             return;
@@ -109,7 +110,8 @@ impl Resource {
             }
             return;
         }
-        let (volume, lacked_replica) = (state.volume, state.lacked_replica);
+        let volume = state.volume;
+        let lacked_replica = state.lacked_replica;
         if self.requests.writes[write].blocks_peer_write(&self.lease, &self.volumes, &self.peers) {
             return self.restart_at_queue_end(write);
         }
@@ -137,7 +139,8 @@ impl Resource {
     fn complete_write(&mut self, write: WriteKey) {
         let state = &mut self.requests.writes[write];
         state.stage = Stage::Completed;
-        let (volume, parent) = (state.volume, state.parent);
+        let volume = state.volume;
+        let parent = state.parent;
         let succeeded = self.is_on_current_replica(write);
         if succeeded && self.requests.writes[write].local == Local::Failed {
             self.volumes[volume].note_disk_missed_write();

@@ -25,7 +25,8 @@ impl Resource {
     /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
     /// and shared (`barrier-delay`).
     pub(super) fn close_epoch_after_write(&mut self, write: WriteKey, peer: PeerIndex) {
-        let (state, settings) = (&self.requests.writes[write], &self.peers[peer].settings);
+        let state = &self.requests.writes[write];
+        let settings = &self.peers[peer].settings;
         let may_wait = settings.protocol == ReplicationProtocol::C
             && !settings.barrier_delay.is_zero()
             && self.peers[peer].has_feature(Features::WORDS)
@@ -152,7 +153,8 @@ impl Write {
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
     pub(crate) fn remove_from_epoch(&mut self, remote: &mut Peer, peer: PeerIndex) -> Option<u64> {
-        let (volume, sectors) = (self.volume, self.range.sectors);
+        let volume = self.volume;
+        let sectors = self.range.sectors;
         let epoch = self.epoch[peer].take()?;
         let in_flight = &mut remote.volumes[volume].requests.in_flight_sectors;
         *in_flight -= sectors;

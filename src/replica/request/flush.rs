@@ -125,7 +125,9 @@ impl Resource {
         if state.frozen || state.local == Local::Running {
             return;
         }
-        let (local, fails, lacked_replica) = (state.local, state.fails, state.lacked_replica);
+        let local = state.local;
+        let fails = state.fails;
+        let lacked_replica = state.lacked_replica;
         if self.rules.hold_replies_for_copies() {
             return self.try_complete_gated_flush(volume, flush);
         }

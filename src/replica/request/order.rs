@@ -76,7 +76,8 @@ impl Resource {
     pub(crate) fn restart_write(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
-        let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
+        let volume = state.volume;
+        let held = state.held.take().expect("a running write holds its interval");
         again.held = Some(held);
         if !state.lacked_replica {
             again.skip_partial_check();

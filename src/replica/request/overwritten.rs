@@ -41,7 +41,8 @@ impl RequestState {
         let mut places: Vec<_> = writes.iter().filter_map(place).collect();
         places.sort_unstable();
         // `furthest` is the end of the write that reaches furthest so far, with that write.
-        let (mut overlapping, mut furthest) = (BTreeSet::new(), None);
+        let mut overlapping = BTreeSet::new();
+        let mut furthest = None;
         for (start, end, key) in places {
             if let Some((_, other)) = furthest.filter(|(reach, _)| start < *reach) {
                 overlapping.extend([key, other]);
@@ -65,7 +66,8 @@ impl RequestState {
         let mut too_long = Vec::new();
         for (key, content) in overlapping.iter().zip(&contents).rev() {
             let write = &mut self.writes[*key];
-            let (volume, sectors) = (write.volume, write.range.start.0..write.range.end().0);
+            let volume = write.volume;
+            let sectors = write.range.start.0..write.range.end().0;
             if let Content::Zeroes { .. } = content {
                 newer_zeroes.push((volume, sectors.clone()));
                 if newer_data.range((volume, sectors.start)..(volume, sectors.end)).next().is_none() {

@@ -138,7 +138,9 @@ fn check_on_peer(resource: &mut Resource, write: WriteKey) -> bool {
 fn heal_first(resource: &mut Resource, write: WriteKey, findings: Vec<Finding>) {
     let volume = resource.requests.writes[write].volume;
     let range = SectorRange { start: BlockIndex(findings[0].block).sector(), sectors: BLOCK_SECTORS };
-    let (origin, usage, place) = (Origin::PartialWrite, Usage::Client, Place::Local);
+    let origin = Origin::PartialWrite;
+    let usage = Usage::Client;
+    let place = Place::Local;
     let reader = Reader { origin, usage, place, range, data: Bytes::new(), findings };
     with_healing(resource, volume, |healing, cx| healing.resolve_read(cx, reader));
     wait_for_healing(resource, write);

@@ -232,7 +232,8 @@ impl Resource {
 
     pub(crate) fn on_local_read(&mut self, key: ReadPieceKey, result: Result<Bytes, DiskError>) {
         let (read, piece) = split_key(key);
-        let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].range);
+        let volume = self.requests.reads[read].volume;
+        let range = self.requests.reads[read].pieces[piece].range;
         match result {
             // A flush that failed meanwhile may have lost acknowledged writes.
             Ok(_) if !self.may_read_locally(volume, range) && self.up_to_date_peer(volume).is_some() => {

@@ -36,7 +36,9 @@ impl Resource {
         let state = &mut self.requests.writes[write];
         state.epoch[peer] = Some(epoch);
         state.net[peer] = Net::Sent;
-        let (range, fua, content) = (state.range, state.fua, state.content.clone());
+        let range = state.range;
+        let fua = state.fua;
+        let content = state.content.clone();
         let at = &mut self.peers[peer].volumes[volume];
         let sequence = at.connection.next_sequence();
         at.counters.pending_acks += 1;

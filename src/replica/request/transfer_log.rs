@@ -72,7 +72,8 @@ impl TransferLog {
     /// Records the flags of the last write. The reply to an unordered write waits for the peer's disk, so with FUA it is
     /// durable there.
     pub(super) fn note_flags(&mut self, flags: DataFlags) {
-        let (is_unordered, next) = (flags.contains(DataFlags::UNORDERED), self.open() + 1);
+        let is_unordered = flags.contains(DataFlags::UNORDERED);
+        let next = self.open() + 1;
         if is_unordered {
             self.unordered_before = next;
         }

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn digest_matches_only_its_own_data() {
-        let (mut keys, data) = (Random::for_keys([1; 32]), range());
+        let mut keys = Random::for_keys([1; 32]);
+        let data = range();
         let digest = compute(&mut keys, &data);
         assert!(matches(&digest, &data));
         for at in [0, 4095, 4096, data.len() - 1] {
@@ -94,7 +95,8 @@ mod tests {
     fn each_digest_has_a_new_key_that_depends_on_the_seed_and_is_no_other_random_value() {
         let mut seen = BTreeSet::new();
         for seed in [[1; 32], [2; 32]] {
-            let (mut keys, mut others) = (Random::for_keys(seed), Random::new(seed));
+            let mut keys = Random::for_keys(seed);
+            let mut others = Random::new(seed);
             for _ in 0..50 {
                 seen.insert(compute(&mut keys, &[1; 512])[..KEY_BYTES].to_vec());
                 seen.insert(others.key().to_vec());

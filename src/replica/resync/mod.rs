@@ -210,7 +210,8 @@ impl Summary {
     }
 
     pub(super) fn log_on_source(self, out: &mut Output, number: VolumeNumber) {
-        let (total, seconds) = (self.total * BLOCK_KIB, self.seconds);
+        let total = self.total * BLOCK_KIB;
+        let seconds = self.seconds;
         out.log(LogLevel::Info, format!("volume {number}: resync done ({total} KiB in {seconds} s)"));
     }
 

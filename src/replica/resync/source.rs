@@ -137,7 +137,8 @@ impl Syncer<'_> {
 
     /// Ends the resync after the last acknowledgement, if the target is too old to report the end.
     pub(crate) fn finish_without_final_state(&mut self, context: &mut Context<'_>) -> Outcome {
-        let (facts, failed) = (context.facts, self.state.failed());
+        let facts = context.facts;
+        let failed = self.state.failed();
         let is_old = facts.view.conn == ConnectionState::SyncSource && facts.version < VERSION_OF_FINAL_STATE;
         if is_old && context.bits_left() <= failed {
             return Outcome::SourceFinished { is_clean: failed == 0 };

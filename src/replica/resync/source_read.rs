@@ -130,7 +130,8 @@ impl Context<'_> {
 impl Syncer<'_> {
     /// Handles the target's request for a range.
     pub(crate) fn on_request(&mut self, context: &mut Context<'_>, request: BlockRequest, wanted: Wanted) -> Outcome {
-        let (range, block_id) = (SectorRange::from_bytes(request.sector, u64::from(request.bytes)), request.block_id);
+        let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
+        let block_id = request.block_id;
         if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX && wanted != Wanted::Hole {
             return Outcome::ProtocolError(format!("a resync request for {range}, beyond the device or above 1 MiB"));
         }
@@ -236,14 +237,17 @@ impl Syncer<'_> {
     /// Sends data with its bad blocks. A target that cannot store them as bad gets a refusal.
     fn send_damaged(&mut self, context: &mut Context<'_>, key: SourceReadKey, payload: Bytes) {
         let read = &mut self.shared.source_reads[key];
-        let (range, block_id, bad) = (read.range, read.block_id, std::mem::take(&mut read.bad));
+        let range = read.range;
+        let block_id = read.block_id;
+        let bad = std::mem::take(&mut read.bad);
         if context.sender.link.as_ref().is_some_and(|link| link.has_feature(Features::HEALING) && link.has_extension())
         {
             read.wanted = Wanted::Data;
             context.sender.send_extension(context.out, &Extension::Healing(HealingMessage::BadBlocks(bad)));
             return self.send_reply(context, key, payload);
         }
-        let (number, offset) = (context.disk.settings.number, bad[0].0 * BLOCK_BYTES);
+        let number = context.disk.settings.number;
+        let offset = bad[0].0 * BLOCK_BYTES;
         let message = format!("volume {number}: the resync cannot copy the damaged block at byte {offset}");
         context.out.log(LogLevel::Error, message);
         self.count_failed(range);

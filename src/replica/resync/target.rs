@@ -139,7 +139,8 @@ impl Syncer<'_> {
     /// a disk.
     pub(crate) fn start_target(&mut self, context: &mut Context<'_>, rate: ResyncSettings) -> Option<TargetStart> {
         self.merge_source_bitmap(context);
-        let (total, controller) = (context.bits_left(), Controller::new(rate));
+        let total = context.bits_left();
+        let controller = Controller::new(rate);
         let is_behind = context.facts.view.conn == ConnectionState::Behind;
         let (number, target) = match self.state.running.take_if(|_| is_behind) {
             Some(Resync { number, side: Side::Target(target), .. }) => (number, target.restart(controller)),
@@ -198,7 +199,8 @@ impl Syncer<'_> {
     /// replies are drained. A source learns that no more acknowledgements will come.
     pub(crate) fn on_ping_ack(&mut self, context: &mut Context<'_>) -> Outcome {
         self.state.pending_acks.on_ping_ack(context);
-        let (now, failed) = (context.out.now, self.state.failed());
+        let now = context.out.now;
+        let failed = self.state.failed();
         let Some(target) = self.state.target_mut() else { return self.recheck_final_state(context) };
         if target.final_ping.is_some_and(|ping| context.is_acked(ping)) {
             // A source that agreed to this node's detach continues alone, and its new generation may arrive before the

@@ -63,7 +63,8 @@ impl Paced {
     pub(super) fn on_allocated(&mut self, range: SectorRange) {
         if range.sectors >= HOLE_SECTORS_MIN && self.splits < SPLITS_MAX {
             self.splits += 1;
-            let (most, end) = (range.sectors.div_ceil(4).next_multiple_of(BLOCK_SECTORS), range.end().0);
+            let most = range.sectors.div_ceil(4).next_multiple_of(BLOCK_SECTORS);
+            let end = range.end().0;
             let quarter = |start: u64| SectorRange { start: Sector(start), sectors: most.min(end - start) };
             self.quarters.extend((range.start.0..end).step_by(most as usize).map(quarter));
         }
@@ -71,7 +72,8 @@ impl Paced {
 
     /// The next hole query that may be sent while the requests for data are at block `cursor`.
     fn next_hole_query(&mut self, context: &Context<'_>, cursor: u64) -> Option<SectorRange> {
-        let (disk, node) = (context.disk.attached.as_ref()?, context.facts.slot_node);
+        let disk = context.disk.attached.as_ref()?;
+        let node = context.facts.slot_node;
         while self.pacer.may_query_hole()
             && let Some(quarter) = self.quarters.pop_first()
         {
@@ -96,7 +98,8 @@ impl Context<'_> {
     /// The highest rate in KiB/s (0: none) if the automatic controller applies. `rate` is in effect, and differs from
     /// the local settings if the peer has sent its own.
     fn automatic_ceiling(&self, rate: ResyncSettings) -> Option<u32> {
-        let (own, automatic) = (self.disk.settings.resync, self.out.automatic);
+        let own = self.disk.settings.resync;
+        let automatic = self.out.automatic;
         let applies = automatic.resync_rate
             && self.facts.peer_is_shimai
             && !self.facts.is_catch_up
@@ -128,7 +131,8 @@ impl Syncer<'_> {
 
     /// Asks the source for its load. With an older source, only the local load counts.
     fn poll_load(&mut self, context: &mut Context<'_>) {
-        let (now, left) = (context.out.now, context.bits_left());
+        let now = context.out.now;
+        let left = context.bits_left();
         let Some(paced) = self.paced_mut().filter(|paced| paced.poll.is_none()) else { return };
         // An older source may throttle the resync, which must then not hold up others.
         let competes = left > SHORT_BLOCKS && paced.pacer.competes(now) && context.facts.has_paced_resync;

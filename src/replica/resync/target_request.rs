@@ -170,7 +170,8 @@ impl Syncer<'_> {
         if is_running && self.on_paced_tick(context) {
             return self.try_finish_target(context);
         }
-        let (left, settings) = (context.bits_left(), &context.disk.settings.resync);
+        let left = context.bits_left();
+        let settings = &context.disk.settings.resync;
         let must_yield =
             !context.facts.is_catch_up && self.state.must_yield_to_applications(settings, context.counters, now, left);
         let target = self.state.target_mut().expect("only a target has ticks");
@@ -243,7 +244,8 @@ impl Syncer<'_> {
         let Some(number) = self.state.number() else { return };
         let Some(target) = self.state.target_mut() else { return };
         let Some(request) = target.requests.get_mut(&first) else { return };
-        let (volume, range) = (context.disk.volume, request.range);
+        let volume = context.disk.volume;
+        let range = request.range;
         // A waiting peer write may predate this resync and have failed on the source, so equal checksums would not stay
         // equal. Requested data is written after it.
         let compares = request.form != Form::HoleQuery

@@ -118,7 +118,8 @@ impl Syncer<'_> {
         } else if matches!(content, Some(Content::Data(_))) || context.preserves_holes() {
             context.counters.sectors_received += range.sectors;
         }
-        let (volume, peer) = (context.disk.volume, context.peer);
+        let volume = context.disk.volume;
+        let peer = context.peer;
         let key =
             self.shared.target_writes.insert(TargetWrite { volume, peer, range, content, bad, held, abandoned: false });
         if context.locks.convert_to_write(held, Owner::ResyncWrite(key)) {

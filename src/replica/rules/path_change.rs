@@ -40,7 +40,8 @@ impl Resource {
     #[must_use]
     pub fn link_facts(&self, peer: usize) -> LinkFacts {
         use ConnectionState as C;
-        let (peer, is_primary) = (PeerIndex(peer), self.role == Role::Primary);
+        let peer = PeerIndex(peer);
+        let is_primary = self.role == Role::Primary;
         let views = || self.volumes.indices().map(|volume| self.view(volume, peer));
         let is_steady = views().all(|view| matches!(view.conn, C::Connected | C::SyncSource | C::SyncTarget))
             && self.commands.promotion.is_none()

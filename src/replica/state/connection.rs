@@ -115,7 +115,8 @@ impl Resource {
         if self.peers[peer].link().is_none() {
             return;
         }
-        let (name, reason) = (&self.peers[peer].settings.name, reason.into());
+        let name = &self.peers[peer].settings.name;
+        let reason = reason.into();
         let level = match state {
             ConnectionState::TearDown => LogLevel::Info,
             // A peer whose disk hangs fails every handshake.
@@ -132,7 +133,8 @@ impl Resource {
     /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
     /// the data stream.
     pub(crate) fn stand_alone(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
-        let (name, reason) = (&self.peers[peer].settings.name, reason.into());
+        let name = &self.peers[peer].settings.name;
+        let reason = reason.into();
         self.out.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
         self.peers[peer].connection.forget_loss();

@@ -282,7 +282,8 @@ impl Resource {
             self.volumes[volume].record.is_stale = false;
         } else if self.peers[peer].link().is_none() && self.commands.promotion.is_none() {
             self.volumes[volume].record.is_stale = false;
-            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            let number = self.volumes[volume].settings.number;
+            let name = &self.peers[peer].settings.name;
             let message = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
             self.out.log(LogLevel::Warn, message);
             self.volumes[volume].set_full_sync_flag(&self.peers[peer]);

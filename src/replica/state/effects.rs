@@ -118,7 +118,8 @@ impl Volume {
         let changes = states.into_iter().filter(|(_, old, new)| old != new);
         let parts: Vec<_> = changes.map(|(what, old, new)| [what, ": ", old, " -> ", new].concat()).collect();
         if !parts.is_empty() {
-            let (number, name) = (self.settings.number, &peer.settings.name);
+            let number = self.settings.number;
+            let name = &peer.settings.name;
             out.log(LogLevel::Info, format!("volume {number}, peer {name}: {}", parts.join(", ")));
         }
     }

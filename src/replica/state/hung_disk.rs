@@ -57,7 +57,8 @@ impl Resource {
     }
 
     fn disk_use(&self, volume: VolumeIndex) -> DiskUse {
-        let (commands, state) = (&self.commands, self.volumes[volume].disk_state);
+        let commands = &self.commands;
+        let state = self.volumes[volume].disk_state;
         let is_demoting = commands.demotion.is_some() || !commands.demoted.is_empty();
         let is_promoting =
             commands.promotion.is_some() || self.rules.is_promoting() || !commands.awaiting_drain.is_empty();
@@ -95,7 +96,8 @@ impl Resource {
     /// The warning about an attached disk that completes no requests.
     pub(crate) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Finding> {
         let stall = Some(self.disk_stall(now, volume)).filter(|stall| *stall >= REPORTED_STALL)?;
-        let (number, seconds) = (self.volumes[volume].settings.number, stall.as_secs());
+        let number = self.volumes[volume].settings.number;
+        let seconds = stall.as_secs();
         let rule = if !self.detects_faulty_disks() {
             "a disk that does not respond is detached after disk-timeout, unless that is 0; check the kernel log"
         } else if self.is_own_copy_needed() {

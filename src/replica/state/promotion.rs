@@ -177,7 +177,8 @@ impl Resource {
                 return PromotionCheck::Refuse(refusal);
             }
             if self.peers.is_empty() && self.volumes[volume].disk_state < DiskState::UpToDate {
-                let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
+                let code = StateRefusal::NoUpToDateDisk;
+                let state = &self.volumes[volume];
                 let message = format!("{}; volume {} is {}", code.text(), state.settings.number, state.disk_state);
                 return PromotionCheck::Refuse(Refusal::state(code, message));
             }
@@ -635,7 +636,8 @@ impl Commands {
 impl Volume {
     /// The other Primary has no good disk either. Its applications would read this node's old data.
     fn refuse_force_if_peer_is_primary(&self, settings: &Settings, peer: &Peer) -> Refusal {
-        let (resource, name) = (&settings.name, &peer.settings.name);
+        let resource = &settings.name;
+        let name = &peer.settings.name;
         let number = self.settings.number;
         let message = format!(
             "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"

@@ -392,7 +392,8 @@ impl Commands {
         if !volumes.record_has_current_generations(self) {
             volumes.indices().for_each(|volume| self.follow_generation(&volumes[volume]));
         }
-        let (grant, has_every_write) = (lease.held_grant(rules), volumes.has_every_write(rules, peers));
+        let grant = lease.held_grant(rules);
+        let has_every_write = volumes.has_every_write(rules, peers);
         let is_managed = lease.gate().is_managed();
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return };
         let grant = grant.or(record.grant);
@@ -431,7 +432,9 @@ impl Commands {
 
     /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
     fn check_record(&mut self, rules: &Rules, lease: &LeaseState) -> Result<(), ResumeRefusal> {
-        let (gate, epochs, held) = (*lease.gate(), rules.grant_epochs(lease), lease.held_grant(rules));
+        let gate = *lease.gate();
+        let epochs = rules.grant_epochs(lease);
+        let held = lease.held_grant(rules);
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return Ok(()) };
         if !record.is_complete {
             return Err(ResumeRefusal::Incomplete);

@@ -58,12 +58,14 @@ fn is_metadata_write(operation: &DiskOperation) -> bool {
 }
 
 fn request(block: u64) -> Packet {
-    let (sector, block_id) = (BlockIndex(block).sector(), BlockId::RESYNC);
+    let sector = BlockIndex(block).sector();
+    let block_id = BlockId::RESYNC;
     Packet::ResyncDataRequest(BlockRequest { sector, block_id, bytes: 4096 })
 }
 
 fn reply(block: u64, byte: u8) -> Packet {
-    let (sector, block_id) = (BlockIndex(block).sector(), BlockId::RESYNC);
+    let sector = BlockIndex(block).sector();
+    let block_id = BlockId::RESYNC;
     let payload = Bytes::from(vec![byte; 4096]);
     Packet::ResyncDataReply(ReadReply { sector, block_id, digest: Bytes::new(), payload })
 }

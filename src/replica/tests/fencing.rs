@@ -393,7 +393,8 @@ fn disconnect_on_a_fencing_primary_outdates_the_peer() {
 }
 
 fn disconnect_request(mask: StateWord, value: StateWord) -> Packet {
-    let (mask, value) = (mask.with_conn(31), value.with_conn(ConnectionState::Disconnecting.number()));
+    let mask = mask.with_conn(31);
+    let value = value.with_conn(ConnectionState::Disconnecting.number());
     Packet::ConnectionStateChangeRequest(StateChange { mask, value })
 }
 
@@ -404,7 +405,8 @@ fn reply_of(packet: &Packet) -> Option<i32> {
 #[test]
 fn fencing_primary_allows_disconnect_only_if_the_peer_outdates_itself() {
     let mut fixture = primary(Fencing::ResourceAndStonith);
-    let (none, outdated) = (StateWord::default(), DiskState::Outdated.number());
+    let none = StateWord::default();
+    let outdated = DiskState::Outdated.number();
     fixture.peer_sends(Stream::Data, &disconnect_request(none, none));
     assert_eq!((fixture.last_sent(reply_of), fixture.state().conn), (-7, ConnectionState::Connected));
     fixture.peer_sends(Stream::Data, &disconnect_request(none.with_disk(15), none.with_disk(outdated)));
@@ -426,7 +428,8 @@ fn diskless_peer_disconnects_from_either_side_without_fencing() {
                 fixture.peer_sends(Stream::Meta, &Packet::ConnectionStateChangeReply(1));
                 assert_eq!(fixture.command_results.get(&id), Some(&true));
             } else {
-                let (none, outdated) = (StateWord::default(), DiskState::Outdated.number());
+                let none = StateWord::default();
+                let outdated = DiskState::Outdated.number();
                 fixture.peer_sends(Stream::Data, &disconnect_request(none.with_disk(15), none.with_disk(outdated)));
                 assert_eq!(fixture.last_sent(reply_of), 1);
             }
@@ -472,7 +475,8 @@ fn a_secondary_that_goes_down_outdates_itself_first() {
 fn a_secondary_that_is_left_by_a_fencing_primary_is_outdated() {
     let mut fixture = Fixture::with_settings(fencing(Fencing::ResourceOnly));
     fixture.complete_handshake(&EQUAL);
-    let (none, outdated) = (StateWord::default(), DiskState::Outdated.number());
+    let none = StateWord::default();
+    let outdated = DiskState::Outdated.number();
     fixture.peer_sends(Stream::Data, &disconnect_request(none.with_pdsk(15), none.with_pdsk(outdated)));
     assert_eq!(fixture.last_sent(reply_of), 1);
     assert_eq!(fixture.state().disk, DiskState::Outdated);

@@ -65,7 +65,8 @@ fn disk_that_failed_a_flush_cannot_reattach_without_the_good_peer() {
 fn write_refused_by_a_finished_target_is_acked_under_a_new_generation() {
     let mut fixture = Fixture::new();
     fixture.become_source(&[]);
-    let (before, write) = (fixture.generations().current, fixture.write(3, 1));
+    let before = fixture.generations().current;
+    let write = fixture.write(3, 1);
     let Data { sector, block_id, sequence, .. } = fixture.last_sent(data_of);
     fixture.peer_sends(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
     assert_eq!((fixture.replies.get(&write), fixture.generations().current.same_as(before)), (Some(&true), false));
@@ -437,7 +438,8 @@ fn no_flush_succeeds_before_a_missing_write_is_reported() {
     fixture.hold_filter = is_data_flush;
     let slow = fixture.flush();
     fixture.hold_filter = |_| false;
-    let (quick, later) = (fixture.flush(), fixture.flush());
+    let quick = fixture.flush();
+    let later = fixture.flush();
     fixture.release_disk_operations();
     assert_eq!([slow, quick, later].map(|id| fixture.replies[&id]), [false, false, true]);
 }

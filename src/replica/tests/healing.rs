@@ -196,7 +196,8 @@ fn report_marked_block(fixture: &mut Fixture, data: &[u8]) {
         Extension::Healing(HealingMessage::Ask { id, wants_data, .. }) => Some((id, wants_data)),
         _ => None,
     });
-    let ((id, wants_data), crc) = (ask.expect("the node has asked"), block_crc(data));
+    let (id, wants_data) = ask.expect("the node has asked");
+    let crc = block_crc(data);
     let blocks = vec![BlockReport { entry: Entry::Sure(crc), crc, is_current: false }];
     let report = Report { has_table: true, blocks, data: if wants_data { data.to_vec().into() } else { Bytes::new() } };
     let mut bytes = BytesMut::new();
@@ -230,8 +231,8 @@ fn resync_sends_the_older_version_of_an_unflushed_block_only_if_the_source_has_s
         fixture.peer_sends(Stream::Data, &Packet::ResyncDataRequest(request));
         report_marked_block(&mut fixture, &[older; 4096]);
 
-        let (options, mut actions) =
-            (ChecksumOptions { is_enabled: keeps_checksums, ..ChecksumOptions::default() }, Vec::new());
+        let options = ChecksumOptions { is_enabled: keeps_checksums, ..ChecksumOptions::default() };
+        let mut actions = Vec::new();
         fixture.resource.set_checksum_options(fixture.now, 0, options, &mut actions);
         let events: Vec<_> = actions.into_iter().filter_map(|action| fixture.perform(action)).collect();
         events.into_iter().for_each(|event| fixture.event(event));

@@ -93,7 +93,8 @@ fn a_second_challenge_ends_the_connection() {
 fn a_byte_a_second_does_not_keep_a_handshake_open() {
     let mut fixture = with_authentication();
     challenge(&mut fixture);
-    let (socket, mut bytes) = (fixture.link[0], BytesMut::new());
+    let socket = fixture.link[0];
+    let mut bytes = BytesMut::new();
     Packet::AuthChallenge(vec![1; 64].into()).encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);
     while is_open(&fixture, socket) {
         assert!(bytes.len() > 1, "it was waited for until its last byte");
@@ -137,7 +138,8 @@ fn flood(fixture: &mut Fixture, packet: &Packet, batch: u64, most: u64) -> u64 {
     let mut bytes = BytesMut::new();
     let payload = packet.encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);
     bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
-    let (socket, bytes) = (fixture.link[0], Bytes::from(bytes.repeat(batch as usize)));
+    let socket = fixture.link[0];
+    let bytes = Bytes::from(bytes.repeat(batch as usize));
     let mut count = 0;
     while !fixture.is_throttled && is_open(fixture, socket) {
         assert!(count <= most, "it is read without end");
@@ -161,7 +163,9 @@ fn barrier_flood_behind_a_slow_write_throttles_the_stream() {
 
 #[test]
 fn source_that_floods_without_a_sync_uuid_is_disconnected() {
-    let (sector, block_id, flags) = (Sector(0), BlockId::from_u64(1), DataFlags::SEND_WRITE_ACK);
+    let sector = Sector(0);
+    let block_id = BlockId::from_u64(1);
+    let flags = DataFlags::SEND_WRITE_ACK;
     let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 1 << 20].into() };
     let barrier = Packet::Barrier(BarrierId([1, 0, 0, 0]));
     for (packet, batch, most) in [(Packet::Data(data), 1, FLOOD_BYTES >> 20), (barrier, 1024, FLOOD_PACKETS)] {

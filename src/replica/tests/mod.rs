@@ -77,8 +77,8 @@ const PEER_GENERATION: GenerationId = GenerationId(0x2000);
 const START_TIME: u64 = 1_700_000_000;
 
 fn cluster_handshake(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
-    let (membership_epoch, incarnation) =
-        (MembershipEpoch { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
+    let membership_epoch = MembershipEpoch { number: 1, random: 5 };
+    let incarnation = Incarnation { counter: 1, random: 7 };
     Introduction { membership_epoch, resource: "data".into(), node: node.into(), incarnation, epoch, floor }
 }
 
@@ -505,7 +505,9 @@ impl Fixture {
     }
 
     fn acknowledge_one(&mut self, data: &Data) {
-        let (sector, block_id, sequence) = (data.sector, data.block_id, data.sequence);
+        let sector = data.sector;
+        let block_id = data.block_id;
+        let sequence = data.sequence;
         let bytes = data.payload.len() as u32;
         self.peer_sends(Stream::Meta, &Packet::WriteAck(BlockAck { sector, block_id, bytes, sequence }));
     }
@@ -635,8 +637,9 @@ impl Fixture {
 
     /// Sends a one-block write from the peer as Primary.
     fn receive_write(&mut self, block: u64) {
-        let (sector, block_id, flags) =
-            (BlockIndex(block).sector(), BlockId::from_u64(block), DataFlags::SEND_WRITE_ACK);
+        let sector = BlockIndex(block).sector();
+        let block_id = BlockId::from_u64(block);
+        let flags = DataFlags::SEND_WRITE_ACK;
         let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 4096].into() };
         self.peer_sends(Stream::Data, &Packet::Data(data));
     }

@@ -85,7 +85,8 @@ fn a_size_that_changes_while_our_bitmap_is_on_its_way_ends_the_connection() {
     fixture.resource.peers[PeerIndex(0)].link_mut().expect("there is a link").add_backlog(2 << 20);
     fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!(fixture.state().conn, ConnectionState::WfBitMapS);
-    let (sizes, before) = (fixture.last_sent(sizes_of), fixture.resource.device_sectors(0));
+    let sizes = fixture.last_sent(sizes_of);
+    let before = fixture.resource.device_sectors(0);
     fixture.peer_sends(Stream::Data, &Packet::Sizes(Sizes { u_size: 800, c_size: 800, ..sizes }));
     assert!(fixture.state().conn < ConnectionState::Connected);
     assert_eq!(fixture.resource.device_sectors(0), before);

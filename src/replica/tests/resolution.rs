@@ -50,7 +50,8 @@ impl Fixture {
             self.exchange_features();
             self.peer_sends(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
             self.authenticate(SECRET);
-            let (parameters, sizes) = (self.last_sent(parameters_of), self.last_sent(sizes_of));
+            let parameters = self.last_sent(parameters_of);
+            let sizes = self.last_sent(sizes_of);
             self.peer_sends(Stream::Data, &Packet::Protocol(protocol_options(None, false)));
             self.peer_sends(Stream::Data, &Packet::SyncParam(parameters));
             self.peer_sends(Stream::Data, &Packet::Sizes(sizes));
@@ -158,7 +159,8 @@ fn split_brain_with_a_kernel_peer_accepts_no_resolution() {
     fixture.exchange_features();
     let kernel = ConnectionFeatures { features: Features(0xf), ..ConnectionFeatures::OURS };
     fixture.peer_sends(Stream::Data, &Packet::ConnectionFeatures(kernel));
-    let (protocol, sizes) = (fixture.last_sent(protocol_of), fixture.last_sent(sizes_of));
+    let protocol = fixture.last_sent(protocol_of);
+    let sizes = fixture.last_sent(sizes_of);
     assert_eq!(protocol.word, None);
     // The resolution field is ignored without the negotiated feature.
     fixture.peer_sends(Stream::Data, &Packet::Protocol(Protocol { word: Some(ResolutionField::Decided), ..protocol }));
@@ -252,7 +254,8 @@ fn resolve_command_reports_the_peers_reply() {
         let sent = fixture.last_sent(protocol_of);
         assert_eq!((sent.word, sent.discard_my_data), (Some(ResolutionField::Decided), !keeps_ours));
         fixture.peer_sends(Stream::Data, &Packet::Protocol(protocol_options(Some(answer), false)));
-        let (state, reply) = (fixture.state().conn, fixture.command_results.get(&id).copied());
+        let state = fixture.state().conn;
+        let reply = fixture.command_results.get(&id).copied();
         if answer == ResolutionField::Heard {
             assert_eq!((state, reply), (ConnectionState::WfConnection, None), "the peer reconnects");
             // Once the operator stops waiting, this is an ordinary connection attempt.

@@ -120,7 +120,8 @@ fn adjusted_resync_rate_is_sent_to_the_peer_and_applied_at_once() {
     let adjust = |fixture: &mut Fixture, rate_kib| {
         fixture.settings.volumes[0].resync.rate_kib = rate_kib;
         fixture.sent.clear();
-        let (peers, volumes) = (fixture.settings.peers.clone(), fixture.settings.volumes.clone());
+        let peers = fixture.settings.peers.clone();
+        let volumes = fixture.settings.volumes.clone();
         fixture.run_command(Command::Adjust { peers, volumes, handlers: BTreeMap::new(), suspend_without_data: false });
         fixture.all_sent(parameters_of).iter().map(|it| it.resync_rate).collect::<Vec<_>>()
     };

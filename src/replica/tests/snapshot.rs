@@ -33,8 +33,9 @@ impl Fixture {
             self.outputs.get_mut(&socket).expect("dialled").reader.agree(VERSION, Features::OURS);
         }
         self.peer_sends(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
-        let (protocol, parameters, sizes) =
-            (self.last_sent(protocol_of), self.last_sent(parameters_of), self.last_sent(sizes_of));
+        let protocol = self.last_sent(protocol_of);
+        let parameters = self.last_sent(parameters_of);
+        let sizes = self.last_sent(sizes_of);
         // The peer does not echo discard-my-data, which only one side sets.
         self.peer_sends(Stream::Data, &Packet::Protocol(Protocol { discard_my_data: false, ..protocol }));
         self.peer_sends(Stream::Data, &Packet::SyncParam(parameters));
@@ -160,7 +161,8 @@ fn a_first_overwrite_waits_until_the_old_content_is_durable() {
     let id = fixture.command(Command::Primary { force: true });
     assert_eq!(fixture.command_results.get(&id), Some(&true));
     fixture.holds_stores = true;
-    let (first, second) = (fixture.write(7, 1), fixture.write(1, 1));
+    let first = fixture.write(7, 1);
+    let second = fixture.write(1, 1);
     assert_eq!(fixture.replies.get(&second), Some(&true), "what is kept already waits for nothing");
     assert_eq!((fixture.replies.get(&first), fixture.block_on_disk(7)), (None, 0));
     let again = fixture.write(7, 1);
@@ -272,7 +274,8 @@ fn snapshot_of_an_invalidated_disk_saves_only_differing_blocks() {
             if blocks.contains(&5) {
                 payload[(5 - blocks.start) as usize * 4096] = 1;
             }
-            let (sector, digest) = (request.sector, Bytes::new());
+            let sector = request.sector;
+            let digest = Bytes::new();
             let reply = ReadReply { sector, block_id: BlockId::RESYNC, digest, payload: payload.into() };
             fixture.peer_sends(Stream::Data, &Packet::ResyncDataReply(reply));
         }

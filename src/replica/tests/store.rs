@@ -31,7 +31,8 @@ impl Fixture {
     fn on_xfs_file(settings: Settings) -> Self {
         let mut fixture = Self::with_settings(settings);
         fixture.run_command(Command::Detach { volume: 0, force: false });
-        let (data_store, metadata_store) = (StoreId::default(), StoreId::default());
+        let data_store = StoreId::default();
+        let metadata_store = StoreId::default();
         let label = Label { owner: Owner::new(1, "data", 0), data_store, metadata_store };
         fixture.store_event(StoreEvent::Opened(Box::new(OpenedStore {
             expected: ExpectedOwner { label, recorded: None, force: false },

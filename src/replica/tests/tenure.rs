@@ -132,7 +132,8 @@ fn a_read_that_ends_after_the_tenure_fails() {
 fn a_read_that_may_have_seen_a_write_is_answered_after_it() {
     let mut fixture = primary();
     let write = fixture.write(3, 1);
-    let (same, other) = (fixture.read(3, 1), fixture.read(9, 1));
+    let same = fixture.read(3, 1);
+    let other = fixture.read(9, 1);
     assert_eq!([write, same, other].map(|id| replied(&fixture, id)), [None, None, Some(true)]);
     let later = fixture.write(3, 1);
     fixture.acknowledge();
@@ -661,7 +662,8 @@ fn a_disk_that_is_not_compared_yet_takes_no_write() {
 #[test]
 fn a_read_that_may_have_seen_a_write_fails_with_it() {
     let mut fixture = primary();
-    let (write, read) = (fixture.write(3, 1), fixture.read(3, 1));
+    let write = fixture.write(3, 1);
+    let read = fixture.read(3, 1);
     let Data { sector, block_id, sequence, .. } = fixture.last_sent(data_of);
     fixture.lose_disk();
     grant(&mut fixture, false, true);
@@ -728,7 +730,8 @@ fn hole_is_reported_only_where_a_read_would_be_served() {
 #[test]
 fn managed_node_retries_connecting_to_a_peer_that_is_still_primary() {
     let mut fixture = primary();
-    let (conn, disk) = (ConnectionState::Connected.number(), DiskState::UpToDate.number());
+    let conn = ConnectionState::Connected.number();
+    let disk = DiskState::UpToDate.number();
     let word = StateWord::default().with_role(Role::Primary.number()).with_conn(conn).with_disk(disk).with_pdsk(disk);
     fixture.peer_sends(Stream::Data, &Packet::State(word));
     let conn = fixture.state().conn;

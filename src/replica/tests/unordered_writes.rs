@@ -50,8 +50,10 @@ fn unordered_write_passes_a_running_flush_only_if_negotiated() {
         fixture.peer_requests_promotion();
         fixture.hold_filter = is_data_flush;
         for block in [3, 4] {
-            let (sector, block_id) = (BlockIndex(block).sector(), BlockId::from_u64(block));
-            let (flags, payload) = (DataFlags::SEND_WRITE_ACK.with(DataFlags::UNORDERED), vec![7; 4096].into());
+            let sector = BlockIndex(block).sector();
+            let block_id = BlockId::from_u64(block);
+            let flags = DataFlags::SEND_WRITE_ACK.with(DataFlags::UNORDERED);
+            let payload = vec![7; 4096].into();
             let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload };
             fixture.peer_sends(Stream::Data, &Packet::Data(data));
             fixture.peer_sends(Stream::Data, &Packet::Barrier(BarrierId::from_u32(block as u32)));

@@ -149,7 +149,8 @@ fn a_source_keeps_the_pace_of_the_resync() {
     fixture.advance_time(Duration::from_millis(100));
     assert_eq!(fixture.all_sent(verify_request_of).len(), 500);
     fixture.settings.volumes[0].resync.rate_kib = 400;
-    let (peers, volumes) = (fixture.settings.peers.clone(), fixture.settings.volumes.clone());
+    let peers = fixture.settings.peers.clone();
+    let volumes = fixture.settings.volumes.clone();
     let handlers = fixture.settings.handlers.clone();
     fixture.run_command(Command::Adjust { peers, volumes, handlers, suspend_without_data: false });
     fixture.advance_time(Duration::from_millis(100));
@@ -280,10 +281,8 @@ fn a_target_that_is_primary_reads_between_its_writes() {
     fixture.release_disk_operations();
     assert_eq!((fixture.all_sent(digest_in), fixture.block_on_disk(2)), (vec![(2, digest_of(0))], write as u8));
     let place = |kind: fn(&Packet) -> bool| fixture.sent.iter().position(kind);
-    let (digest, data) = (
-        place(|packet| matches!(packet, Packet::OnlineVerifyReply { .. })),
-        place(|packet| matches!(packet, Packet::Data(_))),
-    );
+    let digest = place(|packet| matches!(packet, Packet::OnlineVerifyReply { .. }));
+    let data = place(|packet| matches!(packet, Packet::Data(_)));
     assert!(digest < data, "the write is behind the digest in the stream, too");
     // The write is not acknowledged yet, so the new request waits and then sees its data.
     fixture.peer_sends(Stream::Data, &Packet::OnlineVerifyRequest(block_request(2)));

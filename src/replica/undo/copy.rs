@@ -60,7 +60,8 @@ impl HeldWrite {
             DiskOperation::Zero { offset, bytes, .. } => (*offset, *bytes),
             _ => return false,
         };
-        let (from, to) = (offset.max(at), (offset + bytes).min(at + old.len() as u64));
+        let from = offset.max(at);
+        let to = (offset + bytes).min(at + old.len() as u64);
         if from >= to {
             return true;
         }

@@ -198,7 +198,8 @@ impl Snapshots {
     pub(crate) fn create(&mut self, context: &mut Context<'_>, request: Request) {
         let Request { purpose, is_for_differences, peer, own, .. } = request;
         let Some(disk) = context.disk.attached.as_ref() else { return };
-        let (sectors, mark) = (context.disk.sectors, DiskMark::of(&disk.superblock));
+        let sectors = context.disk.sectors;
+        let mark = DiskMark::of(&disk.superblock);
         let changed_blocks =
             request.sent_changed_blocks.filter(|_| purpose == Purpose::Resync).unwrap_or(own.changed_blocks);
         // A disk that is Inconsistent from a passed-on I/O error may hold good writes, which its bits identify. After a
@@ -217,7 +218,9 @@ impl Snapshots {
         self.drop_draft(context);
         self.last_number += 1;
         self.failure = None;
-        let (number, stage, copies) = (self.last_number, Stage::Opening, Copies::new(sectors));
+        let number = self.last_number;
+        let stage = Stage::Opening;
+        let copies = Copies::new(sectors);
         self.draft = Some(Draft {
             number,
             peer,
@@ -311,7 +314,9 @@ impl Snapshots {
     /// nothing is discarded.
     pub(super) fn fail_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
         let Some(draft) = self.draft.as_ref() else { return Outcome::Continue };
-        let (peer, purpose, is_required) = (draft.peer, draft.purpose, draft.is_required());
+        let peer = draft.peer;
+        let purpose = draft.purpose;
+        let is_required = draft.is_required();
         if let Purpose::Polled(_) = purpose {
             self.failure = Some(StoreError(reason.to_owned()));
             self.drop_draft(context);
@@ -325,7 +330,8 @@ impl Snapshots {
             return self.skip_draft(context, reason);
         }
         self.drop_draft(context);
-        let (name, number) = (context.resource_name, context.disk.settings.number);
+        let name = context.resource_name;
+        let number = context.disk.settings.number;
         let message = format!(
             "volume {number}: cannot save the writes of this node that the resync would discard: {reason}. Nothing \
              was discarded. Free space in the state directory and connect again, or discard them permanently: \

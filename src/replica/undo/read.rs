@@ -48,7 +48,8 @@ impl Snapshots {
         let Some(live) = self.live.as_ref().filter(|live| range.end().0 <= live.sectors) else {
             return context.out.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
         };
-        let (volume, number) = (context.disk.volume, live.number);
+        let volume = context.disk.volume;
+        let number = live.number;
         let read = UndoRead { id, volume, number, parts: BTreeMap::new(), parts_left: 1, error: None };
         let read = context.io.undo_reads.insert(read);
         let mut start = range.start.0;

@@ -26,7 +26,8 @@ fn new_data() -> Vec<u8> {
 #[test]
 fn layer_is_written_as_in_the_fixture() {
     let node = image();
-    let (data, store) = (new_data(), &node.store);
+    let data = new_data();
+    let store = &node.store;
     let entries = Vec::from_iter(data.chunks(BLOCK).map(|block| Entry::Sure(shimai_checksums::block_crc(block))));
     let mut builder = LayerBuilder::new(node.open(1).unwrap(), store.create_layer(2).unwrap(), 2, data.len() as u64);
     builder.add(0, &data, &entries).unwrap();

@@ -130,7 +130,8 @@ impl Node {
     }
 
     fn write_image(&mut self, id: u64) -> io::Result<()> {
-        let (bytes, blocks) = (self.volume.bytes(), self.volume.values.len() as u64);
+        let bytes = self.volume.bytes();
+        let blocks = self.volume.values.len() as u64;
         self.tracker.begin(id, bytes, None);
         let geometry = Geometry::new(1, 1).unwrap();
         let mut disk = self.store.create_image(id, geometry.usable_bytes_for(bytes) + BLOCK_BYTES)?;
@@ -166,7 +167,8 @@ impl Node {
         self.random.shuffle(&mut pieces);
         let mut builder = LayerBuilder::with_page_blocks(parent, self.store.create_layer(id)?, id, bytes, PAGE_BLOCKS);
         while let Some(blocks) = pieces.pop() {
-            let (data, entries) = (self.volume.data(blocks.clone()), self.volume.entries(blocks.clone()));
+            let data = self.volume.data(blocks.clone());
+            let entries = self.volume.entries(blocks.clone());
             let range = blocks.start * BLOCK_BYTES..blocks.start * BLOCK_BYTES + data.len() as u64;
             if !shimai_model::zeroes::is_zero(&data) || self.random.bool() {
                 builder.add(range.start, &data, &entries)?;
@@ -236,7 +238,8 @@ pub(super) struct Damage {
 
 /// Asserts that a snapshot differs from `contents` only by rot, and that its entries show that rot or are known to be lost.
 pub(super) fn compare(chain: &Chain, contents: &Contents) -> io::Result<Damage> {
-    let (id, mut damage) = (chain.id(), Damage::default());
+    let id = chain.id();
+    let mut damage = Damage::default();
     let data = chain.read(0..contents.bytes())?;
     for (block, found) in (0..).zip(data.chunks(BLOCK)) {
         if found != contents.block(block) {

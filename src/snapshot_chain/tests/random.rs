@@ -166,7 +166,8 @@ impl Run {
         let block = random.u64(0..listed[&id].bytes() / BLOCK as u64);
         let place = chain.with_view(|view| {
             let span = view.spans(block..block + 1)?.remove(0);
-            let (own, size) = (view.name_at(0), store.pool().file(view.name_at(0)).bytes.len() as u64);
+            let own = view.name_at(0);
+            let size = store.pool().file(view.name_at(0)).bytes.len() as u64;
             let table = view.image.table.as_ref().map(|(anchor, _)| *anchor);
             Ok(match (random.u32(0..8), view.layers.first(), table) {
                 (0, Some(_), _) => Some((own, if random.bool() { 0 } else { size - BLOCK as u64 })),

@@ -200,7 +200,8 @@ fn block_of_an_ancestor_is_healed_only_to_the_checksum_that_it_has_there() {
 #[test]
 fn entries_are_carried_over_and_a_matching_hint_costs_no_block() {
     let node = three_snapshots(true);
-    let (data, crc) = (node.volume.block(0).repeat(4), block_crc(node.volume.block(0)));
+    let data = node.volume.block(0).repeat(4);
+    let crc = block_crc(node.volume.block(0));
     let mut builder =
         LayerBuilder::new(node.open(1).unwrap(), node.store.create_layer(9).unwrap(), 9, node.volume.bytes());
     builder.add(0, &data, &[Entry::Hint(crc), Entry::Hint(!crc), Entry::Unknown, Entry::Bad(7)]).unwrap();

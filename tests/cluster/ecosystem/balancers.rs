@@ -97,7 +97,8 @@ fn a_master_of_vrrp_is_promoted_only_when_that_is_safe() {
     testbed.write_file("/etc/keepalived/keepalived.conf", &doc_file(BALANCERS, "decider"));
     testbed.write_file("/etc/systemd/system/keepalived.service.d/last.conf", "[Service]\nKillMode=process\n");
     testbed.sh_on_both("systemctl daemon-reload && systemctl start keepalived");
-    let (master, has_address) = (testbed.wait_for_primary(), "ip address | grep 10.77.0.101");
+    let master = testbed.wait_for_primary();
+    let has_address = "ip address | grep 10.77.0.101";
     testbed.sh(master, has_address);
     testbed.network.partition(0, 1);
     testbed.wait(1 - master, &format!("journalctl -t shimai | grep refused && ! {has_address}"));

@@ -116,7 +116,8 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     testbed.run_section(CLIENTS, "QEMU");
     start_nbdfuse(&testbed);
     testbed.sh(CHARLIE, DATABASE);
-    let (program, log) = (doc_file(CLIENTS, "reconnecting.py") + BLOCKS, testbed.dir.path().join("libnbd.log"));
+    let program = doc_file(CLIENTS, "reconnecting.py") + BLOCKS;
+    let log = testbed.dir.path().join("libnbd.log");
     let _libnbd = Server(spawn(inside(&testbed.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
     let follow = |title| {
         for line in commands(section(CLIENTS, title)) {
@@ -223,7 +224,8 @@ pub(super) fn boot_vm(testbed: &Testbed, disk_mib: u64) -> Machine {
 
 /// Creates the disks and the network interface of a VM.
 pub(super) fn prepare_vm(testbed: &Testbed, disk_mib: u64) -> Place {
-    let (namespace, dir) = (testbed.network.hub.clone(), testbed.dir.path());
+    let namespace = testbed.network.hub.clone();
+    let dir = testbed.dir.path();
     run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));
     ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.join(name), disk_mib << 20));
     Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() }

@@ -12,7 +12,8 @@ const PRIVILEGES: &str =
 fn upgrade(testbed: &Testbed, side: usize) {
     let main_process = || testbed.sh(side, "systemctl show -P MainPID shimaid");
     let state = || [INVOCATIONS, PRIVILEGES].map(|line| testbed.sh(side, line));
-    let (old, before) = (main_process(), state());
+    let old = main_process();
+    let before = state();
     testbed.sh(side, "dpkg -i shimai.deb | grep replace-daemon");
     testbed.wait(side, "shimai replace-daemon --dry-run");
     testbed.sh(side, "shimai replace-daemon");

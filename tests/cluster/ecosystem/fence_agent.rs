@@ -28,7 +28,8 @@ fn lab_with_watchdog(is_whole_node: bool) -> (Lab, FakeWatchdog) {
     let mut lab = Lab::unstarted();
     let path = lab.scratch().join("dog");
     lab.nodes[0].daemon_arguments.extend(["--watchdog".into(), path.display().to_string()]);
-    let (mut watchdog, lab) = (FakeWatchdog::create(&path), lab.started());
+    let mut watchdog = FakeWatchdog::create(&path);
+    let lab = lab.started();
     lab.run(1, "node standby alpha");
     lab.wait_served_by(1);
     let seconds = TIMEOUT.as_secs();

@@ -101,7 +101,8 @@ fn two_nodes() -> Testbed {
     ["nginx", "nbdfuse", "curl"].into_iter().for_each(|program| drop(find(program)));
     let testbed = Testbed::new(2, 32);
     for (side, namespace) in testbed.network.namespaces.iter().chain([&testbed.network.hub]).enumerate() {
-        let (address, link) = (format!("192.168.1.{}/24", 101 + side), if side < 2 { "wire0" } else { "switch" });
+        let address = format!("192.168.1.{}/24", 101 + side);
+        let link = if side < 2 { "wire0" } else { "switch" };
         run(inside(namespace, "ip").args(["address", "add", &address, "dev", link]));
     }
     testbed.sh_on_both("dpkg -i shimai.deb && ln -sf /usr/bin/shimai /usr/sbin/drbdadm");

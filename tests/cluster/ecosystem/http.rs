@@ -111,7 +111,8 @@ const SLOW_CLIENT: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/d
 #[test]
 fn slow_http_clients_do_not_block_checks_or_the_event_stream() {
     let cluster = pair(|_| ());
-    let (a, log) = (&cluster.a, |name: &str| cluster.scratch().join(name));
+    let a = &cluster.a;
+    let log = |name: &str| cluster.scratch().join(name);
     let line = |name: &str, part: &str| {
         poll_slowly(part, || {
             fs::read_to_string(log(name))

@@ -82,7 +82,8 @@ fn every_route_needs_its_role_and_no_change_names_a_program_or_a_path() {
     lab.ok(0, "volume create data --size 4M split-brain=hunter2 shared-secret=hunter2 cram-hmac-alg=sha256");
     lab.ok(0, "snapshot create data first");
     let [without_users, anonymous] = [1, 2].map(|side| Client::new(lab.node(side), LOOPBACK));
-    let (viewer, operator) = (anonymous.with(VIEWER), anonymous.with(OPERATOR));
+    let viewer = anonymous.with(VIEWER);
+    let operator = anonymous.with(OPERATOR);
     let remote = Client::new(lab.node(0), &format!("http://{}:9942", address(2))).with(OPERATOR);
     for route in http::routes() {
         let path = route.path.split('/').map(|segment| match segment {
@@ -376,7 +377,8 @@ fn bodies_and_watches_are_limited_and_leave_room_for_other_requests() {
 
     // The daemon serves 32 of these, and refuses the last one.
     let watch = "/v1/watch?after=999999999";
-    let (mut curl, log) = (inside(&client.namespace, "curl"), lab.scratch().join("watches"));
+    let mut curl = inside(&client.namespace, "curl");
+    let log = lab.scratch().join("watches");
     curl.args(["-sNZ", "--parallel-immediate", "--noproxy", "*", VIEWER]);
     let watches = Server(spawn(curl.args(vec![format!("{LOOPBACK}{watch}&wait-seconds=300"); 33]), &log));
     poll_slowly("a watch is refused", || {
@@ -411,7 +413,8 @@ fn tokens_in_urls_and_command_lines_reach_neither_a_viewer_nor_the_log() {
             text.contains(wanted).then_some(()).ok_or(text)
         });
     };
-    let (events, log) = (lab.scratch().join("events"), lab.node(0).log());
+    let events = lab.scratch().join("events");
+    let log = lab.node(0).log();
     let _stream = Server(spawn(&mut get("/events"), &events));
     wait_for(&events, "exists");
     lab.ok(0, "alert create path=/bin/false id=page");

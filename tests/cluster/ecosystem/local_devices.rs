@@ -76,7 +76,8 @@ impl Guest {
     }
 
     fn boot_image(hardware: Hardware, image: &Image, script: String) -> Self {
-        let (network, dir) = (Network::new(0), TempDir::with_prefix(PREFIX).unwrap());
+        let network = Network::new(0);
+        let dir = TempDir::with_prefix(PREFIX).unwrap();
         run(inside(&network.hub, "ip").args(["tuntap", "add", "tap0", "mode", "tap"]));
         ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.path().join(name), 64 << 20));
         let place = Place { namespace: network.hub.clone(), interface: "tap0".into(), address: "10.77.0.4/24".into() };

@@ -32,7 +32,9 @@ fn prometheus(cluster: &Cluster) -> Server {
 #[test]
 fn prometheus_scrapes_metrics_and_alerts_fire_and_clear() {
     let mut cluster = pair(|_| ());
-    let (_server, a, b) = (prometheus(&cluster), &cluster.a, &cluster.b);
+    let _server = prometheus(&cluster);
+    let a = &cluster.a;
+    let b = &cluster.b;
     let holds = |expression: &str| poll_slowly(expression, || query(a, expression));
     let alert = |names: &str| format!("ALERTS{{alertname=~'Shimai({names})',alertstate='firing'}}");
     run(inside(&a.namespace, "sh").args(["-c", "curl -sf localhost:9942/metrics | promtool check metrics"]));
@@ -96,7 +98,8 @@ fn rules_that_take_long_fire_in_promtool() {
 fn a_collector_that_comes_late_gets_the_metrics_over_otlp() {
     let options = ["--otlp-endpoint=http://127.0.0.1:4318", "--otlp-interval=1"];
     let cluster = pair(|node| node.daemon_arguments.extend(options.map(String::from)));
-    let (points, log) = (cluster.scratch().join("points"), cluster.a.log());
+    let points = cluster.scratch().join("points");
+    let log = cluster.a.log();
     let has = |file, args: &str| {
         poll_slowly(args, || {
             Some(fs::read_to_string(file).unwrap()).filter(|it| !it.contains(args)).map_or(Ok(()), Err)
@@ -125,7 +128,8 @@ const STANDARD_MIBS: [(&str, &str); 2] = [
 #[test]
 fn snmpd_serves_the_mib() {
     let mut cluster = pair(|_| ());
-    let (dir, namespace) = (cluster.scratch().to_owned(), cluster.a.namespace.clone());
+    let dir = cluster.scratch().to_owned();
+    let namespace = cluster.a.namespace.clone();
     fs::create_dir(dir.join("mibs")).unwrap();
     fs::copy(repo_path("packaging/SHIMAI-MIB.txt"), dir.join("mibs/ours")).unwrap();
     for (name, text) in STANDARD_MIBS {

@@ -69,7 +69,8 @@ fn wait_until_idle(testbed: &Testbed) {
 fn wait_for_promoted(testbed: &Testbed, service: &str) -> usize {
     poll_slowly("the cluster is healthy", || {
         let side = testbed.wait_for_primary();
-        let (one, other) = (NAMES[side], NAMES[1 - side]);
+        let one = NAMES[side];
+        let other = NAMES[1 - side];
         let status = testbed.try_sh(side, &format!("! {CONSTRAINT} && crm_mon -1 -A"))?;
         let has_service =
             status.lines().any(|line| line.contains(service) && line.ends_with(&format!("Started {one}")));
@@ -101,7 +102,8 @@ fn print_failover_times(what: &str, mut seconds: Vec<f32>) {
 fn web_cluster() -> Testbed {
     let testbed = pair("webdata");
     for (side, namespace) in testbed.network.namespaces.iter().chain([&testbed.network.hub]).enumerate() {
-        let (address, link) = (format!("192.168.1.{}/24", 101 + side), if side < 2 { "wire0" } else { "switch" });
+        let address = format!("192.168.1.{}/24", 101 + side);
+        let link = if side < 2 { "wire0" } else { "switch" };
         run(inside(namespace, "ip").args(["address", "add", &address, "dev", link]));
     }
     testbed.write_file("/etc/systemd/system/httpd.service", HTTPD);
@@ -163,7 +165,8 @@ fn the_guides_web_cluster_loses_nothing() {
     poll_slowly("the node is fenced", || if testbed.has_power(primary) { Err("it runs".into()) } else { Ok(()) });
     makes_progress();
     drop(client);
-    let (records, acknowledged) = (testbed.sh(1 - primary, "cat /var/www/book"), fs::read_to_string(&log).unwrap());
+    let records = testbed.sh(1 - primary, "cat /var/www/book");
+    let acknowledged = fs::read_to_string(&log).unwrap();
     let records: BTreeSet<&str> = records.lines().collect();
     assert_eq!(
         acknowledged.lines().find(|number| !records.contains(number)),

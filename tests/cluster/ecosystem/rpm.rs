@@ -52,7 +52,8 @@ fn rpm_has_the_files_of_the_deb_and_requires_the_glibc_of_its_programs() {
 
 #[test]
 fn rpm_upgrade_leaves_the_daemon_running_and_removal_keeps_the_data() {
-    let (testbed, earlier) = (Testbed::new(2, 32), build("0.0.1"));
+    let testbed = Testbed::new(2, 32);
+    let earlier = build("0.0.1");
     for side in 0..2 {
         fs::copy(&earlier, testbed.path(side, "/shimai.rpm")).unwrap();
     }

@@ -64,7 +64,8 @@ impl Testbed {
         let [memory, dir] =
             ["/dev/shm".into(), std::env::temp_dir()].map(|it: PathBuf| TempDir::with_prefix_in(PREFIX, it).unwrap());
         let cgroups = run(tool("findmnt").args(["--first-only", "-n", "-t", "cgroup2", "-o", "TARGET"]));
-        let (cgroup, machines) = (Path::new(cgroups.trim()).join(&network.hub), (0..count).map(|_| None).collect());
+        let cgroup = Path::new(cgroups.trim()).join(&network.hub);
+        let machines = (0..count).map(|_| None).collect();
         let mut testbed = Self { machines, network, system: system.into(), cgroup, memory, dir };
         for side in 0..count {
             testbed.set_up(side, disk_mib << 20, package);
@@ -74,7 +75,8 @@ impl Testbed {
 
     /// Boots a new machine that has a blank disk and a copy of the package file.
     fn set_up(&mut self, side: usize, disk_bytes: u64, package: &Path) {
-        let (disk, home) = (self.disk(side), self.memory.path().join(NAMES[side]));
+        let disk = self.disk(side);
+        let home = self.memory.path().join(NAMES[side]);
         make_sparse(&disk, disk_bytes);
         fs::create_dir(&home).and_then(|()| std::os::unix::fs::symlink(disk, home.join("disk"))).unwrap();
         self.power_on(side);
@@ -112,8 +114,8 @@ impl Testbed {
         let mut command = inside(&self.network.namespaces[side], "unshare");
         command.arg("--mount").arg(repo_path("tests/tools/boot")).arg(NAMES[side]);
         command.args([&self.memory.path().join(NAMES[side]), &self.system, &self.cgroup]);
-        let (mut keeper, mut process) =
-            (command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        let mut keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut process = String::new();
         BufReader::new(keeper.stdout.take().unwrap()).read_line(&mut process).unwrap();
         self.machines[side] = Some((keeper, process.trim().to_owned()));
         // Until systemd runs, the process still has the host's root, where no command may run.

@@ -33,7 +33,8 @@ fn physical_volume() -> Vec<u8> {
 
 #[test]
 fn udev_hides_a_physical_volume_only_inside_a_volume_and_still_reports_a_file_system() {
-    let (cluster, tree) = (DocCluster::build(PAGE, "Node", &["alpha"]), udev_tree());
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    let tree = udev_tree();
     let tree = tree.path().display();
     cluster.script(STANDALONE_PRIMARY);
     cluster.script(&format!(

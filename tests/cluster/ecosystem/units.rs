@@ -25,7 +25,8 @@ impl SystemdVm {
     }
 
     fn power_cycled(self) -> Self {
-        let (name, (dir, attachment)) = (self.0.name, self.0.power_off());
+        let name = self.0.name;
+        let (dir, attachment) = self.0.power_off();
         Self::boot_on(Machine::boot(name, &Image::build(), &dir, attachment))
     }
 

@@ -46,7 +46,8 @@ fn the_page_and_the_terminal_follow_a_failover() {
     add_users(&mut lab.nodes[1]);
     let mut lab = lab.started();
     lab.run(1, "resource create spare Dummy fake=hunter2 --disabled");
-    let (screen, line) = (lab.scratch().join("screen"), format!("stty cols 100 rows 40; exec {SHIMAI} top"));
+    let screen = lab.scratch().join("screen");
+    let line = format!("stty cols 100 rows 40; exec {SHIMAI} top");
     let _top = Server(spawn(
         tool("script").args(["-qfc", &line, "/dev/null"]).env("SHIMAI_RUN_DIR", lab.nodes[1].run_dir()),
         &screen,

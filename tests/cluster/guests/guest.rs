@@ -67,11 +67,12 @@ pub(crate) struct Reports(Arc<Mutex<Progress>>);
 impl Reports {
     pub(crate) fn receive(cluster: &Machines) -> Self {
         let reports = Self(Arc::default());
-        let (shared, hub) =
-            (Arc::downgrade(&reports.0), File::open(format!("/run/netns/{}", cluster.network.hub)).unwrap());
+        let shared = Arc::downgrade(&reports.0);
+        let hub = File::open(format!("/run/netns/{}", cluster.network.hub)).unwrap();
         std::thread::spawn(move || {
             setns(hub, CloneFlags::CLONE_NEWNET).unwrap();
-            let (socket, mut byte) = (UdpSocket::bind("10.77.0.254:7000").unwrap(), [0]);
+            let socket = UdpSocket::bind("10.77.0.254:7000").unwrap();
+            let mut byte = [0];
             socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
             while let Some(progress) = shared.upgrade() {
                 if socket.recv(&mut byte).is_ok() {

@@ -151,7 +151,8 @@ fn survives(access: Access, volumes: &[(&str, &str)]) {
         pauses.entry(event).or_default().push(pause);
     };
 
-    let (mut host, mut migrations) = (0, 0);
+    let mut host = 0;
+    let mut migrations = 0;
     // The guest ends on alpha, which has no copy and keeps its power.
     while migrations < count("SHIMAI_GUEST_MIGRATIONS", 20) || host != 0 {
         let outcome = match migrations % 7 {
@@ -171,7 +172,8 @@ fn survives(access: Access, volumes: &[(&str, &str)]) {
     for fault in 0..count("SHIMAI_GUEST_FAULTS", 50) {
         let primaries: Vec<usize> = volumes.iter().map(|(name, _)| primary(&cluster, name)).collect();
         let turn = fault / 2 % volumes.len();
-        let ((name, _), side) = (volumes[turn], primaries[turn]);
+        let (name, _) = volumes[turn];
+        let side = primaries[turn];
         if fault % 2 == 0 {
             cluster.wait(0, &format!("shimai volume move {name} {}", if side == 2 { "delta" } else { "charlie" }));
             check("move");
@@ -188,7 +190,9 @@ fn survives(access: Access, volumes: &[(&str, &str)]) {
     }
     for (event, pauses) in &mut pauses {
         pauses.sort();
-        let (times, median, longest) = (pauses.len(), pauses[pauses.len() / 2], pauses[pauses.len() - 1]);
+        let times = pauses.len();
+        let median = pauses[pauses.len() / 2];
+        let longest = pauses[pauses.len() - 1];
         println!("{access:?}, {event}: {times} times, median pause {median:.2?}, longest pause {longest:.2?}");
     }
 }

@@ -68,7 +68,9 @@ impl Hosts {
     }
 
     fn cut_path(&mut self) {
-        let (net, side, keeps_carrier) = (self.below(NETWORKS), self.below(NODES), self.below(2) == 0);
+        let net = self.below(NETWORKS);
+        let side = self.below(NODES);
+        let keeps_carrier = self.below(2) == 0;
         println!("  cut network {net} at node {side}; it keeps its carrier: {keeps_carrier}");
         match keeps_carrier {
             true => self.cluster.network.cut_path(net, side),
@@ -145,7 +147,8 @@ impl Hosts {
 #[test]
 fn closed_files_survive_cut_paths_late_addresses_and_graceful_stops() {
     let length = Duration::from_secs(env_number("SHIMAI_TORTURE_SECONDS", 0));
-    let (mut hosts, started) = (Hosts::new(env_number("SHIMAI_CLUSTER_SEED", 1)), Instant::now());
+    let mut hosts = Hosts::new(env_number("SHIMAI_CLUSTER_SEED", 1));
+    let started = Instant::now();
     hosts.check();
     ROUNDS.into_iter().for_each(|round| hosts.run(round));
     while started.elapsed() < length {

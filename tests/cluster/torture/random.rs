@@ -76,7 +76,8 @@ impl CrashRig {
         lab.nodes[..2].iter_mut().for_each(faults::enable_fake_clock);
         let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
         let directories = StateDirectories::mount(&lab);
-        let (client, sockets) = (Arc::default(), [0, 1].map(|side: usize| lab.nodes[side].nbd_socket()));
+        let client = Arc::default();
+        let sockets = [0, 1].map(|side: usize| lab.nodes[side].nbd_socket());
         let worker = Arc::downgrade(&client);
         std::thread::spawn(move || run_client(&worker, &sockets, Rng::new(!seed)));
         Self { disks, directories, lab: lab.started(), client, rng: Rng::new(seed), sectors_undone: 0 }
@@ -84,14 +85,16 @@ impl CrashRig {
 
     fn run_fault(&mut self, seed: u64, fault: AnyFault) {
         let sides = if matches!(fault, AnyFault::Rig(_)) { 2 } else { 3 };
-        let (side, primary) = (self.rng.below(sides) as usize, self.lab.serving());
+        let side = self.rng.below(sides) as usize;
+        let primary = self.lab.serving();
         let length = faults::random_duration(&mut self.rng);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
         // fio cannot reconnect. It runs during faults that leave the Primary in place, and otherwise before and after.
         let is_unnoticed =
             matches!(fault, AnyFault::Rig(Fault::Disk(_) | Fault::PowerLoss | Fault::Kill)) && side != primary;
-        let (uri, dir) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
+        let uri = self.lab.nodes[primary].nbd_uri(0);
+        let dir = self.lab.scratch().to_owned();
         let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &dir, 1, 4 << 20, None)));
         let pattern = (!is_unnoticed).then(|| self.rng.below(1 << 32));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, WRITING));
@@ -177,7 +180,9 @@ impl CrashRig {
 fn torture(seed: u64, length: Duration, fault_count: &AtomicU64) {
     let of_store = [AnyFault::StateDirectoryFull, AnyFault::StoreDamagedWhileRunning, AnyFault::StoreDamagedAtStart];
     let all: Vec<AnyFault> = FAULTS.into_iter().map(AnyFault::Rig).chain(of_store).collect();
-    let (mut rig, mut rng, started) = (CrashRig::new(seed), Rng::new(seed << 32), Instant::now());
+    let mut rig = CrashRig::new(seed);
+    let mut rng = Rng::new(seed << 32);
+    let started = Instant::now();
     wait_for_votes(&mut rig.lab, 3);
     let goal = env_number("SHIMAI_TORTURE_FAULTS", 0);
     let more = std::iter::repeat_with(|| all[rng.below(all.len() as u64) as usize]);
@@ -189,14 +194,17 @@ fn torture(seed: u64, length: Duration, fault_count: &AtomicU64) {
         *counts.entry(format!("{fault:?}")).or_default() += 1;
     }
     assert_scrub_finds_nothing(&rig.lab.nodes[..2], rig.lab.serving());
-    let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
-    let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
+    let seconds = started.elapsed().as_secs();
+    let faults = counts.values().sum::<u64>();
+    let writes = lock_client(&rig.client).acknowledged;
+    let undone = rig.sectors_undone;
     println!("TOTAL seed {seed}: {seconds} s, {faults} faults {counts:?}, {writes} writes, {undone} sectors undone");
 }
 
 #[test]
 fn no_guaranteed_data_is_lost_under_random_disk_and_machine_faults() {
-    let (first, length) = (env_number("SHIMAI_CLUSTER_SEED", 1), env_number("SHIMAI_TORTURE_SECONDS", 0));
+    let first = env_number("SHIMAI_CLUSTER_SEED", 1);
+    let length = env_number("SHIMAI_TORTURE_SECONDS", 0);
     let fault_count = &AtomicU64::new(0);
     std::thread::scope(|scope| {
         for seed in first..first + env_number("SHIMAI_TORTURE_CLUSTERS", 1) {

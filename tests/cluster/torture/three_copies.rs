@@ -153,9 +153,11 @@ impl CopyRig {
 
 /// `fault_count` counts the faults of all clusters.
 fn torture(seed: u64, fault_count: &AtomicU64) {
-    let (mut rig, started) = (CopyRig::new(seed), Instant::now());
+    let mut rig = CopyRig::new(seed);
+    let started = Instant::now();
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    let (mut rounds, goal) = (0, env_number("SHIMAI_TORTURE_COPY_FAULTS", DEFAULT_FAULTS));
+    let mut rounds = 0;
+    let goal = env_number("SHIMAI_TORTURE_COPY_FAULTS", DEFAULT_FAULTS);
     let length = Duration::from_secs(env_number("SHIMAI_TORTURE_COPY_SECONDS", 0));
     while fault_count.load(Ordering::Relaxed) < goal || started.elapsed() < length {
         let round =
@@ -166,8 +168,10 @@ fn torture(seed: u64, fault_count: &AtomicU64) {
         rounds += 1;
     }
     assert_scrub_finds_nothing(&rig.lab.nodes, rig.lab.serving());
-    let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
-    let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
+    let seconds = started.elapsed().as_secs();
+    let faults = counts.values().sum::<u64>();
+    let writes = lock_client(&rig.client).acknowledged;
+    let undone = rig.sectors_undone;
     println!(
         "TOTAL seed {seed}: {seconds} s, {faults} faults in {rounds} rounds {counts:?}, {writes} writes, {undone} sectors undone"
     );
@@ -175,7 +179,8 @@ fn torture(seed: u64, fault_count: &AtomicU64) {
 
 #[test]
 fn three_copies_lose_no_guaranteed_data_under_single_and_double_faults() {
-    let (first, fault_count) = (env_number("SHIMAI_CLUSTER_SEED", 1), &AtomicU64::new(0));
+    let first = env_number("SHIMAI_CLUSTER_SEED", 1);
+    let fault_count = &AtomicU64::new(0);
     std::thread::scope(|scope| {
         for seed in first..first + env_number("SHIMAI_TORTURE_CLUSTERS", 1) {
             let thread = std::thread::Builder::new().name(format!("three-copies-{seed}"));

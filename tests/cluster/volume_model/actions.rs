@@ -198,7 +198,8 @@ impl ModelRun {
     }
 
     fn replace_copy(&mut self, name: &str) {
-        let (old, copies) = (self.choose_copy(name), self.copies(name));
+        let old = self.choose_copy(name);
+        let copies = self.copies(name);
         let new = self.choose((0..NODES).filter(|side| !copies.contains(side)).collect()).expect("a node is spare");
         let line = format!("volume replace-copy {name} {} {}", ALL_NAMES[old], ALL_NAMES[new]);
         self.command(&line, |it| !it.copies(name).contains(&old));
@@ -220,7 +221,8 @@ impl ModelRun {
 
     /// Lets the snapshot schedule run at least twice. Only the first command for a volume gives `--keep`.
     fn run_schedule(&mut self, name: &str) {
-        let (side, line) = (self.running()[0], format!("schedule create {name} snapshot"));
+        let side = self.running()[0];
+        let line = format!("schedule create {name} snapshot");
         let keep = self.volumes[name].keep.unwrap_or_else(|| 1 + self.below(4));
         if self.volume(name).keep.replace(keep).is_none() {
             self.lab.ok(side, &format!("{line} --every 300d --keep {keep}"));

@@ -74,7 +74,8 @@ impl Guest {
             archive_database(dir.path(), &disks[0]);
             std::os::unix::fs::symlink("/", dir.path().join(SYSTEM)).expect("the directory is writable");
         }
-        let (network, image) = (Network::new(), Image::with_ublk(&[]).with_shimai(&measured_program()));
+        let network = Network::new();
+        let image = Image::with_ublk(&[]).with_shimai(&measured_program());
         let place = Place {
             namespace: network.namespaces[0].clone(),
             interface: "tap0".into(),

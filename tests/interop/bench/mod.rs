@@ -135,8 +135,8 @@ impl Workload {
 
 /// Runs the workloads whose names contain one of `words`, or all if there are none, and prints the table.
 pub(crate) fn run(words: &[String]) {
-    let (rounds, percent) =
-        (setting("SHIMAI_KERNEL_BENCH_ROUNDS", ROUNDS), setting("SHIMAI_KERNEL_BENCH_PERCENT", 100));
+    let rounds = setting("SHIMAI_KERNEL_BENCH_ROUNDS", ROUNDS);
+    let percent = setting("SHIMAI_KERNEL_BENCH_PERCENT", 100);
     let is_chosen = |it: &&Workload| words.is_empty() || words.iter().any(|word| it.name.contains(word.as_str()));
     let chosen: Vec<&Workload> = WORKLOADS.iter().filter(is_chosen).collect();
     let names: Vec<&str> = WORKLOADS.iter().map(|it| it.name).collect();

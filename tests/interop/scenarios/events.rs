@@ -50,7 +50,8 @@ pub(crate) fn same_events(lab: &mut Lab, actor: Side) {
         Side::Kernel => comparable(&kernels("events2 data --now")),
     };
     pair.wait_in_sync();
-    let (primary, secondary) = (dump(actor), dump(actor.other()));
+    let primary = dump(actor);
+    let secondary = dump(actor.other());
     assert_eq!(primary.len(), 5, "a line for each object, and the end: {primary:#?}");
     let [mine, theirs] = [ours("events2 data --now --statistics"), kernels("events2 data --now --statistics")];
     assert_eq!(keys(&comparable(&mine)), keys(&comparable(&theirs)), "{mine}\n{theirs}");

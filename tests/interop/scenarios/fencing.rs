@@ -14,7 +14,8 @@ pub(crate) fn disconnects(lab: &mut Lab, actor: Side) {
         let round = round as u64;
         pair.run_admin(disconnecting_side, "disconnect data");
         pair.wait("one is Outdated", |ours, theirs| {
-            let (own, peer) = ("UpToDate/Outdated", "Outdated/");
+            let own = "UpToDate/Outdated";
+            let peer = "Outdated/";
             match actor {
                 Side::Shimai => ours.ends_with(own) && theirs.disks.starts_with(peer),
                 Side::Kernel => theirs.disks == own && ours.contains(peer),

@@ -9,7 +9,8 @@ const MIB: u64 = 1 << 20;
 
 /// Swaps the contents of the two disks, data and metadata. Both resources must be down.
 fn swap_disks(pair: &Pair) {
-    let (ours, theirs) = (&pair.shimai.disks[0], pair.kernel().disk(0));
+    let ours = &pair.shimai.disks[0];
+    let theirs = pair.kernel().disk(0);
     pair.kernel().sh("sync; blockdev --flushbufs /dev/vda");
     let ours_now = fs::read(ours).expect("the file is ours");
     fs::copy(&theirs, ours).expect("there is room");
@@ -102,7 +103,8 @@ pub(crate) fn disk_with_checksums(lab: &mut Lab, actor: Side) {
     assert!(pair.read(Side::Shimai, MIB, 64 << 10) == bytes(2, 64 << 10), "the kernel's write is served");
     pair.shimai.assert_no_checksum_alarm();
 
-    let (disk, data) = (&pair.shimai.disks[0], bytes(3, 4096));
+    let disk = &pair.shimai.disks[0];
+    let data = bytes(3, 4096);
     pair.write(Side::Shimai, 0, &data);
     write_at(disk, 100, b"rot");
     assert!(pair.read(Side::Shimai, 0, 4096) == data && read_at(disk, 0, 4096) == data, "the block is healed");

@@ -76,7 +76,8 @@ fn wait_for_writes(machine: &Machine) {
 }
 
 pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
-    let (alpha, bravo) = (lab.second_vm(), lab.kernel());
+    let alpha = lab.second_vm();
+    let bravo = lab.kernel();
     for machine in [alpha, bravo] {
         machine.take_resource_down();
         machine.sh(

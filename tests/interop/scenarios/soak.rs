@@ -96,7 +96,9 @@ impl Soak<'_> {
             return;
         }
         let mut rng = Rng::new(seed);
-        let (mut bytes, mut offsets, mut writes) = (Vec::new(), String::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut offsets = String::new();
+        let mut writes = Vec::new();
         for _ in 0..PREPARED_WRITES {
             let block = BUSY_BLOCKS.start + rng.below(BUSY_BLOCKS.end - BUSY_BLOCKS.start);
             bytes.extend(ledger.begin(block));
@@ -177,7 +179,8 @@ impl Soak<'_> {
     }
 
     fn perform(&mut self, operation: Operation) {
-        let (primary, secondary) = (self.primary, self.primary.other());
+        let primary = self.primary;
+        let secondary = self.primary.other();
         self.write();
         self.start_load();
         match operation {

@@ -46,8 +46,11 @@ struct Session {
 
 impl Session {
     fn start(stream: UnixStream, relay: Option<Child>, mut client: Client, mut rng: Rng) -> Self {
-        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stop, count, before) = (should_stop.clone(), acknowledged.clone(), client.acknowledged);
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let stop = should_stop.clone();
+        let count = acknowledged.clone();
+        let before = client.acknowledged;
         let own = stream.try_clone().expect("a descriptor can be copied");
         let thread = std::thread::spawn(move || {
             let outcome = Nbd::over(own, RESOURCE).and_then(|mut nbd| {
@@ -113,7 +116,8 @@ impl<'a> CrashRig<'a> {
         faults::enable_fake_clock(&mut pair.shimai);
         pair.start();
         pair.serve(primary);
-        let (client, rng) = (Client::default(), Rng::new(seed));
+        let client = Client::default();
+        let rng = Rng::new(seed);
         let rig = Self { disk, pair, primary, session: None, client, rng, sectors_undone: 0 };
         rig.export();
         rig
@@ -155,7 +159,8 @@ impl<'a> CrashRig<'a> {
     }
 
     fn start_load(&mut self) {
-        let ((stream, relay), rng) = (self.connect(), Rng::new(self.rng.below(u64::MAX)));
+        let (stream, relay) = self.connect();
+        let rng = Rng::new(self.rng.below(u64::MAX));
         self.session.insert(Session::start(stream, relay, std::mem::take(&mut self.client), rng)).wait_for_progress();
     }
 
@@ -177,7 +182,8 @@ impl<'a> CrashRig<'a> {
         self.start_load();
         let is_hit = side == self.primary || fault == Fault::SitePowerLoss;
         let is_fatal = matches!(fault, Fault::Kill | Fault::PowerLoss | Fault::SitePowerLoss | Fault::MemoryLimit);
-        let (uri, dir) = (self.pair.shimai.nbd_uri(0), self.pair.dir().to_owned());
+        let uri = self.pair.shimai.nbd_uri(0);
+        let dir = self.pair.dir().to_owned();
         let fio = (self.primary == Side::Shimai && !(is_hit && is_fatal))
             .then(|| std::thread::spawn(move || fio_verify(&uri, &dir, 1, 4 << 20, None)));
         pause(Duration::from_millis(self.rng.below(400)));
@@ -272,7 +278,8 @@ impl<'a> CrashRig<'a> {
             self.pair.shimai.up();
         }
         until("both copies are current", LONG, || {
-            let (ours, theirs) = (self.pair.shimai_state(), self.pair.kernel_state());
+            let ours = self.pair.shimai_state();
+            let theirs = self.pair.kernel_state();
             // A refused command is retried in the next poll.
             if theirs.connection == "Unconfigured" {
                 self.pair.kernel().try_sh("drbdadm up data");

@@ -59,7 +59,9 @@ fn run_overlapping_writes(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], 
     pair.kernel()
         .sh(&format!("cd /run && rm -f fio.* && ({job} > fio.log 2>&1; echo $? > fio.exit) > /dev/null 2>&1 &"));
     // On a busy machine fio starts late, so keep writing until it has finished.
-    let (mut export, mut completed, deadline) = (pair.export(), 0, Instant::now() + LONG);
+    let mut export = pair.export();
+    let mut completed = 0;
+    let deadline = Instant::now() + LONG;
     for seed in 11.. {
         completed += write_randomly(&mut export, seed, sizes, alignment, Instant::now() + LOAD_TIME / 2);
         if pair.kernel().try_sh("test -s /run/fio.exit").exit == 0 {

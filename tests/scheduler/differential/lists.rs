@@ -193,7 +193,8 @@ impl CommandList {
 
     fn add_group(&mut self, id: &str) {
         let is_inline = self.tool == Tool::Pcs && self.random.percent(70);
-        let (first, second) = (format!("{id}1"), format!("{id}2"));
+        let first = format!("{id}1");
+        let second = format!("{id}2");
         let join = if is_inline { format!("--group {id}") } else { String::new() };
         let place = if is_inline && self.random.percent(30) { format!("--before {first}") } else { String::new() };
         self.add_primitive(&first, false, &join);
@@ -209,7 +210,9 @@ impl CommandList {
 
     /// `kind` is 0 to 3 for a primitive, 4 or 5 for a group, 6 for a cloned group, 7 or 8 for a clone, 9 for a promotable one.
     fn add_resource(&mut self, name: &str, kind: usize) {
-        let (is_group, is_clone, is_promotable) = (matches!(kind, 4..=6), kind >= 6, kind == 9);
+        let is_group = matches!(kind, 4..=6);
+        let is_clone = kind >= 6;
+        let is_promotable = kind == 9;
         let options = self.pick(&CLONE_OPTIONS);
         let verb = if is_promotable { "promotable" } else { "clone" };
         let is_inline = is_clone && !is_group && self.tool == Tool::Pcs && self.random.percent(70);
@@ -245,7 +248,8 @@ impl CommandList {
 
     fn add_location(&mut self) {
         let Resource { id, is_promotable, is_cloned_group } = self.random.pick(&self.resources).clone();
-        let (node, amount) = (self.pick(&NODES), self.pick(&["INFINITY", "50", "200"]));
+        let node = self.pick(&NODES);
+        let amount = self.pick(&["INFINITY", "50", "200"]);
         // Known difference "cloned group that likes a node".
         let is_negative = is_cloned_group || self.random.percent(40);
         let (score, verb) = if is_negative { (format!("-{amount}"), "avoids") } else { (amount.to_owned(), "prefers") };

@@ -84,7 +84,8 @@ fn check(directory: &Path) -> Result<(), String> {
     }
     let from_commands = import(directory, &["nodes.xml", "commands"])?;
     let from_cib = import(directory, &["cib.xml"])?;
-    let (ours, theirs) = (normalize::facts_of(&from_commands), normalize::facts_of(&from_cib));
+    let ours = normalize::facts_of(&from_commands);
+    let theirs = normalize::facts_of(&from_cib);
     let mut difference = String::new();
     for (source, one, other) in [("commands", &ours, &theirs), ("CIB", &theirs, &ours)] {
         for fact in one.difference(other) {

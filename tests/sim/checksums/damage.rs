@@ -58,13 +58,15 @@ impl Disk {
     /// Applies the waiting fault to an operation that begins, if that writes its block.
     pub(crate) fn lose_write(&mut self, operation: &mut DiskOperation) {
         let (Some(fault), DiskOperation::Write { offset, payload, .. }) = (self.lost_write, operation) else { return };
-        let (start, block) = (*offset / SECTOR, span_of_block(fault.block));
-        let (from, to) = (start.max(block.0), (start + payload.len() as u64 / SECTOR).min(block.1));
+        let start = *offset / SECTOR;
+        let block = span_of_block(fault.block);
+        let from = start.max(block.0);
+        let to = (start + payload.len() as u64 / SECTOR).min(block.1);
         if from >= to {
             return;
         }
-        let (mut bytes, lost) =
-            (payload.to_vec(), ((from - start) * SECTOR) as usize..((to - start) * SECTOR) as usize);
+        let mut bytes = payload.to_vec();
+        let lost = ((from - start) * SECTOR) as usize..((to - start) * SECTOR) as usize;
         bytes[lost.clone()].copy_from_slice(&self.view.read(from, to - from));
         if let Some(other) = fault.lands_in.filter(|other| *other != fault.block) {
             self.overwrite(other * BLOCK + from % BLOCK, &payload.slice(lost));

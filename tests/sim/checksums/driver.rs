@@ -253,7 +253,8 @@ impl<S: Copies> Driver<'_, S> {
     }
 
     fn check_tables(&mut self) -> Checked {
-        let (statuses, may_stay_damaged) = (statuses(self.sim), self.sim.watch().tolerance > Tolerance::Alarms);
+        let statuses = statuses(self.sim);
+        let may_stay_damaged = self.sim.watch().tolerance > Tolerance::Alarms;
         if statuses.len() < self.sim.copy_hosts().len() && self.checksums.mode != Mode::Intermittent {
             return violation(format!("a copy has no table: {statuses:?}"));
         }
@@ -270,7 +271,8 @@ impl<S: Copies> Driver<'_, S> {
             agreed.resize(entries.len().max(agreed.len()), None);
             for block in 0..sectors.div_ceil(BLOCK) {
                 let data = self.sim.data_disk(host).stable.read(block * BLOCK, BLOCK);
-                let (entry, crc) = (entries[block as usize], if is_zero(&data) { ZERO_CRC } else { block_crc(&data) });
+                let entry = entries[block as usize];
+                let crc = if is_zero(&data) { ZERO_CRC } else { block_crc(&data) };
                 let is_watched = self.checksums.mode.has_damage() && WATCHED.contains(&block);
                 // An unreadable block keeps its entry.
                 let is_unreadable = status.bad_offsets.contains(&(block * BLOCK * SECTOR))

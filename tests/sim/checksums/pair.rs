@@ -30,7 +30,8 @@ impl Profile {
 
     /// A small pair in protocol C that has only the driver's requests and faults.
     pub(crate) fn rounds(seed: u64, kind: Option<Round>) -> Self {
-        let (drawn, mut profile) = (Self::from_seed(seed), Self::plain(seed, 1));
+        let drawn = Self::from_seed(seed);
+        let mut profile = Self::plain(seed, 1);
         profile.peer.barrier_delay = drawn.peer.barrier_delay;
         profile.peer.digests.csums = drawn.peer.digests.csums;
         profile.volume.read_balancing = drawn.volume.read_balancing;

@@ -277,7 +277,8 @@ impl<S: Copies> Driver<'_, S> {
     fn flush_after_crash(&mut self) -> Checked {
         let span = span_of_block(self.focus);
         self.bring_to_rest()?;
-        let (primary, others) = (self.primary()?, self.secondaries()?);
+        let primary = self.primary()?;
+        let others = self.secondaries()?;
         self.send(Access::Write { fua: false }, span);
         self.run_to(|sim| sim.watch().is_idle())?;
         self.sim.watch().on_primary_lost();
@@ -298,7 +299,8 @@ impl<S: Copies> Driver<'_, S> {
 
     fn unreadable_everywhere(&mut self) -> Checked {
         self.complete(Access::Flush, (0, 0))?;
-        let (hosts, before) = (self.sim.copy_hosts(), self.sim.watch().healed_blocks);
+        let hosts = self.sim.copy_hosts();
+        let before = self.sim.watch().healed_blocks;
         for (host, block) in hosts.iter().zip(WATCHED) {
             self.focus = block;
             self.change_sector(*host, Place::Data, false);
@@ -345,7 +347,8 @@ impl<S: Copies> Driver<'_, S> {
     pub(super) fn switch_during_faults(&mut self, horizon: u64) -> Checked {
         for _ in 0..STEPS {
             self.sim.run_for(horizon / STEPS)?;
-            let (host, options) = (self.any_host(), self.checksums.options(self.rng.chance(850)));
+            let host = self.any_host();
+            let options = self.checksums.options(self.rng.chance(850));
             if self.sim.resource(host).is_some() && !self.sim.watch().older_hosts.contains(&host) {
                 self.sim.add_note(|| format!("DRIVER checksums of host {host}: {}", options.is_enabled));
                 self.sim.with_resource(host, |resource, now, actions| {

@@ -159,7 +159,9 @@ impl Watch {
     pub(super) fn on_flushed(&mut self, start: u64, data: &[u8]) {
         self.clock += 1;
         for (sector, bytes) in (start..).zip(data.chunks(SECTOR as usize)) {
-            let (span, value, began) = ((sector, sector + 1), decode_sector(sector, Some(bytes)), self.clock);
+            let span = (sector, sector + 1);
+            let value = decode_sector(sector, Some(bytes));
+            let began = self.clock;
             self.versions.push(Version { span, value, began, ended: Some(began), promise: Promise::Durable });
         }
     }
@@ -172,7 +174,9 @@ impl Watch {
     pub(super) fn request(&mut self, access: Access, span: Span) -> Request {
         self.clock += 1;
         self.pending.insert(self.clock, (access, span));
-        let (id, start, sectors) = (REQUEST_IDS.start + self.clock, Sector(span.0), span.1 - span.0);
+        let id = REQUEST_IDS.start + self.clock;
+        let start = Sector(span.0);
+        let sectors = span.1 - span.0;
         let range = SectorRange { start, sectors };
         let (kind, value) = match access {
             Access::Read => (RequestKind::Read(range), None),
@@ -304,7 +308,8 @@ impl Watch {
                 |it: &Version| it.promise != Promise::Acknowledged && it.ended.is_some_and(|at| at < began);
             let is_in_doubt = self.versions_of(sector).next_back().is_some_and(|it| it.promise == Promise::None);
             if is_in_doubt && self.tolerance == Tolerance::Nothing && self.versions_of(sector).all(is_settled) {
-                let (span, ended) = ((sector, sector + 1), Some(self.clock));
+                let span = (sector, sector + 1);
+                let ended = Some(self.clock);
                 self.versions.push(Version { span, value, began, ended, promise: Promise::Durable });
             }
         }
@@ -313,7 +318,8 @@ impl Watch {
 
     /// Checks a watched block that a copy would serve.
     pub(super) fn check_block(&self, host: usize, block: u64, data: &[u8]) -> Result<(), Failure> {
-        let (mut sectors, reader) = ((block * BLOCK..).zip(data.chunks(SECTOR as usize)), format!("host {host}"));
+        let mut sectors = (block * BLOCK..).zip(data.chunks(SECTOR as usize));
+        let reader = format!("host {host}");
         sectors.try_for_each(|(sector, bytes)| self.check_sector(&reader, u64::MAX, sector, bytes).map(|_| ()))
     }
 
@@ -332,7 +338,8 @@ impl Watch {
             (_, Tolerance::OldData) => value != SectorValue::Garbage || self.has_unverified,
             _ => self.versions_of(sector).any(|it| it.value == value && it.ended.is_none_or(|ended| ended >= latest)),
         };
-        let (id, counted) = (REQUEST_IDS.start + latest, self.has_unverified);
+        let id = REQUEST_IDS.start + latest;
+        let counted = self.has_unverified;
         self.require(is_legal, || {
             format!("{reader} has {value:?} in sector {sector} after request {id}; unverified: {counted}")
         })?;

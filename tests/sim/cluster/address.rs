@@ -80,7 +80,8 @@ impl Process {
         if let Some(holder) = &mut address_lease.holder {
             holder.handle(self.clock, event, &mut actions);
         } else if address_lease.start.is_some() {
-            let (address, lease) = ([192, 0, 2, 1].into(), Lease::Until(address_lease.until));
+            let address = [192, 0, 2, 1].into();
+            let lease = Lease::Until(address_lease.until);
             let is_present = sim.hosts[self.host].address_until > sim.now;
             address_lease.holder =
                 Some(AddressHolder::start(self.clock, address, lease, LinkState::Up, (true, is_present), &mut actions));

@@ -138,7 +138,8 @@ impl Attachments {
 
     /// Runs `volume attach` for a node, or `volume detach`. The first command adopts the resource instead.
     fn command(&mut self, cluster: &mut dyn Cluster, node: Option<&str>, delay: u64) {
-        let (host, hosts) = (self.any_host(cluster).0, cluster.hosts());
+        let host = self.any_host(cluster).0;
+        let hosts = cluster.hosts();
         self.propose(cluster, host, delay, &|edit| match node {
             _ if edit.catalog.volumes.is_empty() => adopt(edit, &hosts),
             Some(node) => drop(catalog::plan_attach(edit, RESOURCE, (node, None), &NodeOffers::new())),
@@ -172,7 +173,8 @@ impl Attachments {
 
     /// C15: no other node holds the grant while an attachment has a device, and an attachment that has ended never returns.
     fn check_entry(&mut self, cluster: &mut dyn Cluster, state: &ClusterState) {
-        let (before, after) = (catalog::attachment(&self.checked.1, RESOURCE), catalog::attachment(state, RESOURCE));
+        let before = catalog::attachment(&self.checked.1, RESOURCE);
+        let after = catalog::attachment(state, RESOURCE);
         self.ended.extend(before.map(|it| it.id).filter(|id| after.is_none_or(|it| it.id != *id)));
         let Some(after) = after else { return };
         let holder = state.grants.record(RESOURCE).and_then(|record| record.holder.as_ref());
@@ -240,7 +242,8 @@ impl Cluster for ClusterSimulation {
     fn daemon(&self, host: usize) -> Option<DaemonView<'_>> {
         let process = self.hosts[host].process.as_ref().filter(|it| it.has_quorum && !self.is_paused(host))?;
         let promotion = self.pair.nodes[host].process.as_ref().and_then(|it| it.resource.promotion_id());
-        let (state, controller) = (Arc::clone(&process.state), &process.controller);
+        let state = Arc::clone(&process.state);
+        let controller = &process.controller;
         Some(DaemonView { state, controller, clock: self.clock(host), promotion })
     }
 

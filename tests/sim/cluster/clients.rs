@@ -58,7 +58,8 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
         return;
     };
     let tenure = process.resource.tenure().filter(|_| !sim.is_paused(host));
-    let (request, is_read) = (sim.pair.client.next_request(), sim.rng.below(3) == 0);
+    let request = sim.pair.client.next_request();
+    let is_read = sim.rng.below(3) == 0;
     // A write to a node whose clock has stopped cannot complete, and would hold up the reads of its block.
     let avoids_writes = sim.profile.scenario == Some(Scenario::StoppedClock) && !sim.is_reliable(host);
     let is_read = is_read || avoids_writes || super::faulty_disks::has_only_readers(sim);

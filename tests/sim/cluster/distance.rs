@@ -25,8 +25,8 @@ fn run_seeds(scenario: fn(&mut ClusterSimulation)) {
         let panic = catch_panic(|| scenario(&mut sim));
         Outcome::of(sim.pair, panic)
     };
-    let (base, seeds) =
-        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS));
+    let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
+    let seeds = env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS);
     let totals = run_each(base, seeds, |seed| run(seed, false), 20);
     if let Some((seed, _)) = totals.failures.first() {
         run(*seed, true).timeline.iter().for_each(|line| println!("{line}"));

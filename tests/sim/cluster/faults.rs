@@ -198,7 +198,8 @@ impl Profile {
     /// A high-fault profile: faults follow state changes while the resource moves, disks fill up and grow, links stall
     /// and resyncs pause.
     pub(crate) fn high_fault(seed: u64) -> Self {
-        let (mut profile, mut rng) = (Self::generate(seed), Rng::new(seed).fork(2));
+        let mut profile = Self::generate(seed);
+        let mut rng = Rng::new(seed).fork(2);
         profile.faults.retain(|(fault, _)| *fault != Fault::Move);
         profile.faults.push((Fault::Move, 3 * SECOND));
         for fault in OPTIONAL_FAULTS.into_iter().filter(|fault| {

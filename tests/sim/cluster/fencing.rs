@@ -33,10 +33,8 @@ pub(crate) fn run_fence_agent(sim: &mut ClusterSimulation, host: HostId, start: 
         _ => 0,
     };
     if sim.hosts[host].starts == start {
-        let (reply, delay) = (
-            FenceResult::Ended { code, output: String::new(), errors: String::new() },
-            sim.rng.spread(MILLISECOND, SECOND),
-        );
+        let reply = FenceResult::Ended { code, output: String::new(), errors: String::new() };
+        let delay = sim.rng.spread(MILLISECOND, SECOND);
         sim.send_input(host, delay, Input::Fencing(Event::Ended { ticket: call.ticket, answer: reply }));
     }
 }

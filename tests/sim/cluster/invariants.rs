@@ -51,7 +51,8 @@ impl ClusterSimulation {
 
     /// Extends the reference log with a member's newly committed entries, and checks them.
     pub(crate) fn on_committed(&mut self, raft: &Raft) {
-        let (known, committed) = (self.log.len(), raft.committed);
+        let known = self.log.len();
+        let committed = raft.committed;
         if self.log.differs_from(raft) {
             self.fail("C11", format_args!("the logs diverge at entry {committed}"));
         }
@@ -123,7 +124,8 @@ impl ClusterSimulation {
         let states =
             [0, 1].map(|host| self.pair.facts(host, 0).map_or(ConnectionState::StandAlone, |it| it.connection));
         for (host, state) in states.into_iter().enumerate() {
-            let ([now, then], (_, floor)) = (self.hosts[host].replica.epochs, self.hosts[1 - host].replica.epochs[1]);
+            let [now, then] = self.hosts[host].replica.epochs;
+            let (_, floor) = self.hosts[1 - host].replica.epochs[1];
             if state < ConnectionState::WfReportParams {
                 self.hosts[host].replica.epochs[1] = now;
             } else if states.iter().all(|it| it.is_connected()) && now == then && now.0.is_some_and(|held| held < floor)
@@ -186,7 +188,8 @@ impl ClusterSimulation {
     /// grant. C8: no other process has served under that grant.
     pub(crate) fn check_reply(&mut self, host: HostId) -> u64 {
         self.pair.count("requests answered");
-        let (name, by) = (NAMES[host], (host, self.hosts[host].starts));
+        let name = NAMES[host];
+        let by = (host, self.hosts[host].starts);
         let permit = self.hosts[host].replica.permit.as_ref().filter(|permit| self.clock(host) < permit.ends);
         let Some((epoch, tenure)) = permit.map(|permit| (permit.epoch, permit.tenure)) else {
             self.fail("C1", format_args!("{name} replies without a lease"));

@@ -101,7 +101,8 @@ pub(super) fn stop_half(sim: &mut ClusterSimulation) {
     wait_for_voters(sim);
     let before = sessions(sim);
     for stopped in 0..members / 2 {
-        let (voters, takes_voter) = (sim.log.voters(), stopped < 3);
+        let voters = sim.log.voters();
+        let takes_voter = stopped < 3;
         let running = (DATA..members).filter(|host| sim.hosts[*host].process.is_some());
         let victim = running.max_by_key(|host| voters.contains(host) == takes_voter).expect("half of them still run");
         sim.kill(victim, true);
@@ -119,7 +120,8 @@ pub(super) fn stop_half(sim: &mut ClusterSimulation) {
 pub(super) fn wait_for_voters(sim: &mut ClusterSimulation) {
     let deadline = sim.now + SETTLE_TIMEOUT;
     while sim.profile.members.is_some() && sim.pair.failure.is_none() {
-        let (state, voters) = (sim.log.state(), sim.log.voters());
+        let state = sim.log.state();
+        let voters = sim.log.voters();
         let mut running: BTreeSet<HostId> =
             (0..sim.hosts.len()).filter(|it| sim.hosts[*it].process.is_some()).collect();
         let are_online = running.iter().all(|host| is_online(state, NAMES[*host]));

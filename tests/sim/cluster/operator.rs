@@ -91,7 +91,8 @@ fn reconnect_unfinished(sim: &mut ClusterSimulation, host: HostId) {
 
 pub(crate) fn submit_settings(sim: &mut ClusterSimulation) {
     if !sim.desired.is_applied(sim.log.state()) {
-        let (host, entry) = (sim.rng.below(DATA as u64) as HostId, sim.desired.entry(sim.log.state()));
+        let host = sim.rng.below(DATA as u64) as HostId;
+        let entry = sim.desired.entry(sim.log.state());
         sim.send_input(host, 0, Input::Configure(entry));
     }
 }

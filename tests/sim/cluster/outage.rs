@@ -43,7 +43,8 @@ fn interrupt_network(sim: &mut ClusterSimulation, host: HostId) {
 
 /// C14: an isolated Primary disconnects its remote clients after two lease periods, and stops in time.
 fn isolate_primary(sim: &mut ClusterSimulation, host: HostId) {
-    let (start, end) = (sim.now, sim.now + sim.rng.within(4 * SECOND, 20 * SECOND));
+    let start = sim.now;
+    let end = sim.now + sim.rng.within(4 * SECOND, 20 * SECOND);
     cut_network(sim, |from, to| (from == host || to == host).then_some(end));
     sim.run(4 * SECOND);
     if primary(sim, host).is_some_and(|it| !it.is_lease_withdrawn()) {

@@ -54,7 +54,8 @@ pub(crate) struct Local {
 
 impl Process {
     pub(crate) fn start(sim: &mut ClusterSimulation, host: HostId, incarnation: Incarnation) -> Self {
-        let (store, clock) = (std::mem::take(&mut sim.hosts[host].store), sim.clock(host));
+        let store = std::mem::take(&mut sim.hosts[host].store);
+        let clock = sim.clock(host);
         let is_fresh_boot = !sim.hosts[host].has_run_agent;
         let controller = Controller::new(NAMES[host].into(), incarnation, LeaseTiming::ORDINARY, is_fresh_boot);
         let controller = sim.resumption(host).into_iter().fold(controller, Controller::with_resumption);

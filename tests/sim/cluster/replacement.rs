@@ -26,7 +26,8 @@ pub(crate) type Handover = (ReplacementStep, Instant, Instant);
 impl ClusterSimulation {
     /// Runs `replace-daemon` on a host.
     pub(crate) fn replace_daemon(&mut self, host: HostId) {
-        let (now, is_paused) = (self.clock(host), self.is_paused(host));
+        let now = self.clock(host);
+        let is_paused = self.is_paused(host);
         let is_ready = |process: &&mut Box<Process>| {
             !is_paused && process.local.handover.is_none() && !process.controller.is_resuming()
         };
@@ -67,7 +68,8 @@ impl Process {
             sim.hosts[self.host].handover_deadline.take_if(|_| !self.controller.is_resuming());
             return;
         };
-        let (is_done, is_late) = (self.controller.is_replacement_step_done(), self.clock.since(since) >= STEP_TIMEOUT);
+        let is_done = self.controller.is_replacement_step_done();
+        let is_late = self.clock.since(since) >= STEP_TIMEOUT;
         if step == ReplacementStep::Release {
             if is_done || is_late {
                 sim.schedule(
@@ -130,7 +132,8 @@ fn expect(sim: &ClusterSimulation, holds: bool, what: &str) {
 fn replacing_each_daemon_of_a_healthy_cluster_moves_and_stops_nothing() {
     for seed in crate::runner::sample(1..=30) {
         let (mut sim, holder) = serving(seed);
-        let (entries, tenure) = (sim.log.len(), sim.hosts[holder].replica.permit.as_ref().map(|it| it.tenure));
+        let entries = sim.log.len();
+        let tenure = sim.hosts[holder].replica.permit.as_ref().map(|it| it.tenure);
         for host in [holder, 1 - holder, holder] {
             let starts = sim.hosts[host].starts;
             sim.replace_daemon(host);

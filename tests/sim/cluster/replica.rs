@@ -101,8 +101,8 @@ impl ClusterSimulation {
                 self.pair.start(host);
                 if let Some(process) = self.pair.nodes[host].process.as_mut().filter(|_| self.profile.has_faulty_disks)
                 {
-                    let (timeouts, is_on) =
-                        (super::faulty_disks::automatic_timeouts(), self.pair.profile.has_automatic_resync);
+                    let timeouts = super::faulty_disks::automatic_timeouts();
+                    let is_on = self.pair.profile.has_automatic_resync;
                     process.resource.set_automatic_options(crate::automatic_resync::options(timeouts, is_on));
                 }
                 self.hosts[host].replica.starting = operation_id;

@@ -60,13 +60,15 @@ pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
 }
 
 pub(super) fn run_until_stable(sim: &mut ClusterSimulation, stable_time: u64) {
-    let (deadline, mut since) = (sim.now + RECOVERY_TIMEOUT, sim.now);
+    let deadline = sim.now + RECOVERY_TIMEOUT;
+    let mut since = sim.now;
     while sim.pair.failure.is_none() && sim.now <= since + stable_time {
         sim.run(SECOND / 4);
         let Some(what) = sim.recovery_blocker() else { continue };
         since = sim.now;
         if sim.now > deadline {
-            let (record, pair) = (sim.record().cloned(), describe(&sim.pair));
+            let record = sim.record().cloned();
+            let pair = describe(&sim.pair);
             sim.fail("C12", format_args!("{what}: {pair}; {record:X?}"));
         }
     }
@@ -107,8 +109,8 @@ fn run_seeds_or(default_seeds: u64, test: &str, generate: fn(u64) -> Profile, re
     if let Some(seed) = env_number("SHIMAI_GRANTS_SEED") {
         return assert!(!show(&generate(seed)), "seed {seed} violates an invariant");
     }
-    let (base, seeds) =
-        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(default_seeds));
+    let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
+    let seeds = env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(default_seeds);
     let before = cpu_seconds();
     let totals = run_each(base, seeds, |seed| run(generate(seed), false), 20);
     totals.report(cpu_seconds() - before);
@@ -206,7 +208,8 @@ fn invariants_hold_with_learners_and_changing_voters() {
 fn invariants_hold_with_many_members() {
     let members = if cfg!(debug_assertions) { 12 } else { 100 };
     let seeds = env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS).div_ceil(1500);
-    let (base, before) = (env_number("SHIMAI_SIM_BASE").unwrap_or(1), cpu_seconds());
+    let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
+    let before = cpu_seconds();
     let totals = run_each(base, seeds, |seed| run(Profile::with_members(seed, members), false), 1);
     totals.report(cpu_seconds() - before);
     if let Some((seed, failure)) = totals.failures.first() {

@@ -12,7 +12,9 @@ impl Process {
     /// Handles a message, but only from a peer with the same voter-set epoch (`epoch`). A later epoch means that this
     /// member's store is obsolete.
     pub(crate) fn on_envelope(&mut self, sim: &mut ClusterSimulation, envelope: Envelope) {
-        let (from, epoch, own) = (envelope.from, envelope.epoch, self.raft.store.epoch);
+        let from = envelope.from;
+        let epoch = envelope.epoch;
+        let own = self.raft.store.epoch;
         // A member with an untrusted store receives nothing either, because its connections are refused.
         self.is_raft_stopped |= sim.untrusted == Some(self.host);
         if epoch == own || Mutant::IgnoreMembershipEpoch.active() {
@@ -42,7 +44,9 @@ impl Process {
         sim.note(|| format!("{} {action:?}", NAMES[self.host]));
         match *action {
             TwoNodeAction::Fence { request, .. } => {
-                let (by, incarnation, victim) = (self.host, self.incarnation, 1 - self.host);
+                let by = self.host;
+                let incarnation = self.incarnation;
+                let victim = 1 - self.host;
                 let fence_request =
                     FenceRequest { by, incarnation, request, victim, is_confirmed: sim.rng.below(4) > 0 };
                 let delay = sim.rng.spread(10 * MILLISECOND, 2 * SECOND);

@@ -33,7 +33,8 @@ impl Guest {
     /// Draws a command with a new number, unless it would overlap another.
     pub(super) fn draw(&mut self, rng: &mut Rng, number: u32, may_write: bool) -> Option<CommandKind> {
         let start = rng.below(BLOCKS as u64) as usize;
-        let (offset, count) = ((start * BLOCK_BYTES) as u64, (1 + rng.below(3) as usize).min(BLOCKS - start));
+        let offset = (start * BLOCK_BYTES) as u64;
+        let count = (1 + rng.below(3) as usize).min(BLOCKS - start);
         let command = match rng.below(12) {
             0 => CommandKind::Flush,
             1..8 if may_write => {

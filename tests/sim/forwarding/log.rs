@@ -23,12 +23,15 @@ impl Log {
     fn first_state() -> ClusterState {
         let mut log = Self { states: vec![ClusterState::default()] };
         for (index, node) in NODES.into_iter().enumerate() {
-            let (number, addresses, fingerprint) = (index as u64 + 1, Vec::new(), String::new());
+            let number = index as u64 + 1;
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member = Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
             assert!(log.commit(&Entry::Admit { node: node.into(), member }));
             log.restart(index);
         }
-        let (mut edit, mut volume) = (Edit::new(log.latest(), Timestamp(1), 0), Volume::default());
+        let mut edit = Edit::new(log.latest(), Timestamp(1), 0);
+        let mut volume = Volume::default();
         volume.copies = NODES[..COPIES].iter().map(|node| ((*node).to_owned(), VolumeCopy::default())).collect();
         edit.change_grant(
             VOLUME,
@@ -63,7 +66,9 @@ impl Log {
     }
 
     pub(super) fn set_online(&mut self, index: usize, is_online: bool) {
-        let (node, daemon, at) = (NODES[index].into(), Some(self.incarnation(index)), None);
+        let node = NODES[index].into();
+        let daemon = Some(self.incarnation(index));
+        let at = None;
         self.commit(&Entry::Report(if is_online {
             Report::Joined { node, daemon, at }
         } else {
@@ -83,7 +88,8 @@ impl Log {
     pub(super) fn grant(&mut self, node: usize) -> bool {
         let after = self.latest().grants.record(VOLUME).map_or(0, |record| record.epoch);
         let grantee = Grantee { node: NODES[node].into(), incarnation: self.incarnation(node) };
-        let (generations, expiry_checked_by) = ([(0, 0x1000 + 2 * after)].into(), Some(LeaderId::default()));
+        let generations = [(0, 0x1000 + 2 * after)].into();
+        let expiry_checked_by = Some(LeaderId::default());
         self.commit(&Entry::Grant {
             resource: VOLUME.into(),
             entry: GrantEntry::Grant { grantee, after, generations, expiry_checked_by },

@@ -31,7 +31,8 @@ fn ensure(holds: bool, invariant: &'static str, what: &str) -> Check {
 }
 
 pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
-    let (mut sim, mut failure) = (Simulation::new(seed), None);
+    let mut sim = Simulation::new(seed);
+    let mut failure = None;
     let panic = catch_panic(|| failure = sim.run().err());
     let counts = sim.counts.into_iter().map(|(what, count)| (what.to_owned(), count)).collect();
     Outcome {
@@ -46,7 +47,8 @@ pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
 
 #[test]
 fn migratable_attachments_have_one_writer_and_lose_no_write() {
-    let (seeds, cpu) = (env_number("SHIMAI_SIM_SEEDS").unwrap_or(if IS_SAMPLED { 100 } else { 300 }), cpu_seconds());
+    let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(if IS_SAMPLED { 100 } else { 300 });
+    let cpu = cpu_seconds();
     let totals = run_each(env_number("SHIMAI_SIM_BASE").unwrap_or(1), seeds, |seed| run(seed, false), FAILURES_MAX);
     totals.report(cpu_seconds() - cpu);
     assert!(totals.failures.is_empty());

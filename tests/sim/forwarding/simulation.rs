@@ -128,7 +128,8 @@ impl Simulation {
 
     /// Injects a fault, or gives an operator's command.
     fn disturb(&mut self) -> Check {
-        let (node, until) = (self.rng.below(NODES.len() as u64) as usize, self.step + self.rng.spread(20, 400) as u32);
+        let node = self.rng.below(NODES.len() as u64) as usize;
+        let until = self.step + self.rng.spread(20, 400) as u32;
         match (self.rng.below(20), self.pick(self.connections.len())) {
             (0..7, _) => {
                 let purpose = if self.rng.chance(700) { Purpose::Incoming } else { Purpose::Writer };
@@ -230,7 +231,9 @@ impl Simulation {
         self.log.commit(&self.proposals.swap_remove(index));
         for attachment in self.log.latest().catalog.volumes[VOLUME].attachments() {
             if self.devices.iter().all(|it| it.id != attachment.id) {
-                let (id, node, created) = (attachment.id, index_of(&attachment.node), self.log.states.len() - 1);
+                let id = attachment.id;
+                let node = index_of(&attachment.node);
+                let created = self.log.states.len() - 1;
                 let writes_from = self.step + self.rng.spread(1, 200) as u32;
                 self.devices.push(Device { id, node, created, writes_from, ..Device::default() });
             }
@@ -265,7 +268,9 @@ impl Simulation {
             && let Some(request) = self.devices[index].request.clone()
         {
             let (is_abandoned, stalls_until, to_server, running, to_client) = Default::default();
-            let (device, server, end) = (index, index_of(&request.route.node), ServerEnd::Requested);
+            let device = index;
+            let server = index_of(&request.route.node);
+            let end = ServerEnd::Requested;
             self.connections.push(Connection {
                 device,
                 server,
@@ -319,7 +324,8 @@ impl Simulation {
 
     fn advance_client(&mut self, index: usize) -> Check {
         let Some(connection) = Some(&mut self.connections[index]).filter(|it| !it.is_abandoned) else { return Ok(()) };
-        let (device, mut actions) = (connection.device, Vec::new());
+        let device = connection.device;
+        let mut actions = Vec::new();
         let forwarder = &mut self.devices[device].forwarder;
         let result = match connection.to_client.pop_front() {
             Some(Message::Ready) => forwarder.on_connected(connection.request.may_write, true, &mut actions),
@@ -370,7 +376,8 @@ impl Simulation {
 
     fn complete_request(&mut self, index: usize) -> Check {
         let Some(request) = self.pick(self.connections[index].running.len()) else { return Ok(()) };
-        let (connection, writer) = (&mut self.connections[index], self.disk.newest_writer);
+        let connection = &mut self.connections[index];
+        let writer = self.disk.newest_writer;
         let (cookie, command) = connection.running.swap_remove(request);
         let has_lease = route(self.log.latest(), VOLUME).as_ref() == Some(&connection.request.route);
         let result = match has_lease {

@@ -32,7 +32,8 @@ impl Fencing {
         let device = FenceDevice::read("switch", "fence_ipmilan", &hosts).expect("the device's parameters are valid");
         let devices =
             vec![FenceDevice { metadata: Some(FenceMetadata { actions, ..FenceMetadata::default() }), ..device }];
-        let (mut machine, settings) = (Fencer::default(), FencingSettings { devices, ..FencingSettings::default() });
+        let mut machine = Fencer::default();
+        let settings = FencingSettings { devices, ..FencingSettings::default() };
         machine.handle(now, Event::Configured(settings), &mut Vec::new());
         Self { machine, fenced: BTreeMap::new() }
     }
@@ -46,8 +47,11 @@ impl<S: Environment> Member<S> {
     /// Reboots a node for a plan.
     pub(super) fn fence(&mut self, sim: &mut S, node: String, wait: Duration, ticket: OperationId) {
         self.fencing.fenced.insert(node.clone(), ticket);
-        let (incarnation, chance) = (self.state.start_of(&node), sim.rng().next());
-        let (action, by, attributes) = (FenceAction::Reboot, sim.names()[self.host].into(), BTreeMap::new());
+        let incarnation = self.state.start_of(&node);
+        let chance = sim.rng().next();
+        let action = FenceAction::Reboot;
+        let by = sim.names()[self.host].into();
+        let attributes = BTreeMap::new();
         let request = FenceRequest { node, incarnation, action, by, attributes, wait, is_persistent: false, chance };
         self.notify_fencing(sim, Event::Requested(request));
     }

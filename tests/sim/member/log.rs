@@ -27,7 +27,8 @@ impl CommittedLog {
         log.append(Entry::Found { name: "demo".into(), membership_epoch: MembershipEpoch { number: 1, random: 1 } });
         for (host, node) in names.iter().enumerate() {
             let kind = if arbiter == Some(host) { MemberKind::Arbiter } else { MemberKind::Node };
-            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
             log.append(Entry::Admit { node: (*node).into(), member });
         }

@@ -198,7 +198,8 @@ impl<S: Environment> Member<S> {
             }
             ControlMessage::QueryInFlight(asked) => {
                 self.notify_controller(sim, Event::Inquired(asked));
-                let (node, in_flight) = (sim.names()[self.host].to_owned(), self.controller.in_flight(self.clock));
+                let node = sim.names()[self.host].to_owned();
+                let in_flight = self.controller.in_flight(self.clock);
                 self.send(
                     sim,
                     from,
@@ -212,7 +213,9 @@ impl<S: Environment> Member<S> {
     }
 
     pub(crate) fn send(&self, sim: &mut S, to: HostId, message: ControlMessage, delay: u64) {
-        let (from, start, epoch) = (self.host, self.incarnation, self.raft.store.epoch);
+        let from = self.host;
+        let start = self.incarnation;
+        let epoch = self.raft.store.epoch;
         sim.transmit(to, delay, Envelope { from, start, epoch, message });
     }
 
@@ -335,7 +338,8 @@ impl<S: Environment> Member<S> {
         self.contacts.insert(self.host, Contact { received_at: self.clock, start: Some(self.incarnation) });
         let contacts = self.contacts.iter().take_while(|_| self.leader_term.is_some());
         let contacts = contacts.map(|(host, contact)| (sim.names()[*host].to_owned(), *contact)).collect();
-        let (membership_epoch, freezes) = (self.raft.store.epoch, sim.failover() == Some(FailoverMethod::Fencing));
+        let membership_epoch = self.raft.store.epoch;
+        let freezes = sim.failover() == Some(FailoverMethod::Fencing);
         let view = MembershipView { membership_epoch, has_quorum, freezes, is_vetoed: false, contacts };
         self.check_unapplied_timeouts();
         self.notify_controller(sim, Event::Poll(view));
@@ -366,7 +370,8 @@ impl<S: Environment> Member<S> {
             Action::Propose(entry) => self.propose(sim, entry),
             Action::Grant { resource, entry } => {
                 // The write may be delayed, and leadership may change meanwhile.
-                let (entry, delay) = (Box::new(Entry::Grant { resource, entry }), sim.proposal_delay(true));
+                let entry = Box::new(Entry::Grant { resource, entry });
+                let delay = sim.proposal_delay(true);
                 self.send(sim, self.host, ControlMessage::Propose { entry, by: self.leader_term }, delay);
             }
             Action::Confirm(round) => self.drive_raft(sim, |raft, now, out| raft.confirm(round, now, out)),

@@ -181,7 +181,8 @@ impl Raft {
     /// Makes one change towards the `wanted` voters. A leader that has removed itself steps down.
     pub(crate) fn approach_voters(&mut self, wanted: &BTreeSet<HostId>, now: u64, out: &mut Outbox) {
         let Role::Leader(LeaderState { peers, .. }) = &self.role else { return };
-        let (mut next, committed) = (self.voters(), &self.store.log[..self.committed]);
+        let mut next = self.voters();
+        let committed = &self.store.log[..self.committed];
         // Changes by one voter are safe only after a commit in the leader's own term.
         if next != voters(committed) || committed.last().is_none_or(|slot| slot.by.term != self.store.term) {
             return;
@@ -397,7 +398,9 @@ impl Raft {
         let next = leader_state.peers[&to].next.min(log.len());
         let previous = (next, if next == 0 { 0 } else { log[next - 1].by.term });
         let entries = log[next..].iter().take(ENTRIES_MAX).cloned().collect();
-        let (term, heartbeat, committed) = (self.store.term, leader_state.heartbeat, self.committed);
+        let term = self.store.term;
+        let heartbeat = leader_state.heartbeat;
+        let committed = self.committed;
         let is_follower_silent = !leader_state.peers[&to].last_contact.is_some_and(|at| is_recent(at, now));
         out.push((to, Message::Append { term, heartbeat, previous, entries, committed, is_follower_silent }));
     }
@@ -419,7 +422,9 @@ impl Raft {
     fn settle_reads(&mut self) {
         let voters = self.voters();
         let Role::Leader(leader_state) = &mut self.role else { return };
-        let (peers, me, confirmed) = (&leader_state.peers, self.me, &mut self.confirmed);
+        let peers = &leader_state.peers;
+        let me = self.me;
+        let confirmed = &mut self.confirmed;
         leader_state.reads.retain(|(round, heartbeat, index)| {
             let counted =
                 (0..self.members).filter(|host| voters.contains(host) || Mutant::LearnersConfirmLeader.active());

@@ -75,7 +75,8 @@ impl Simulation {
     /// AL3 to AL5: writes to each extent in turn, beginning with empty logs.
     pub(super) fn write_sequentially(&mut self) {
         let holder = self.log.holder().expect("the resource has recovered");
-        let (blocks, members) = (self.profile.blocks.clone(), self.log.members.clone());
+        let blocks = self.profile.blocks.clone();
+        let members = self.log.members.clone();
         let starts = blocks.iter().enumerate().filter(|(_, block)| block.is_multiple_of(EXTENT_BLOCKS));
         for (index, block) in starts {
             let extent = block / EXTENT_BLOCKS;

@@ -30,7 +30,8 @@ pub(super) struct Alone {
 impl Simulation {
     /// Takes the operator's next step on a host that is to serve alone up to the time `until`.
     pub(super) fn continue_alone(&mut self, host: HostId, until: u64) {
-        let (state, is_over) = (&mut self.hosts[host], self.now >= until);
+        let state = &mut self.hosts[host];
+        let is_over = self.now >= until;
         match (state.alone.is_active, &state.replica) {
             (false, _) if is_over => return,
             (false, _) => self.stop_manager_without_quorum(host),

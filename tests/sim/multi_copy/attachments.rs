@@ -37,7 +37,8 @@ impl Cluster for Simulation {
     fn daemon(&self, host: usize) -> Option<DaemonView<'_>> {
         let daemon = self.hosts[host].daemon.as_ref().filter(|it| it.has_quorum && !self.is_paused(host))?;
         let promotion = self.running(host).and_then(|replica| replica.resource.promotion_id());
-        let (state, controller) = (Arc::clone(&daemon.state), &daemon.controller);
+        let state = Arc::clone(&daemon.state);
+        let controller = &daemon.controller;
         Some(DaemonView { state, controller, clock: self.clock(host), promotion })
     }
 

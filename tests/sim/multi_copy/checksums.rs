@@ -167,7 +167,8 @@ impl Copies for Simulation {
 fn rot_that_a_resync_has_spread_is_healed_after_the_primary_has_restarted() {
     let outcomes = crate::runner::sample(2..42)
         .map(|seed| (seed, super::runner::run(Profile::rounds(seed, Some(Round::RotResynced)), false)));
-    let (mut runs, mut spread) = (0, 0);
+    let mut runs = 0;
+    let mut spread = 0;
     for (seed, outcome) in outcomes {
         assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);
         runs += 1;

@@ -146,7 +146,8 @@ impl Simulation {
         }
         let volume = if chosen.is_some() { 0 } else { self.any_volume() };
         let Some(replica) = self.running(host).filter(|it| it.resource.role() == Role::Primary) else { return };
-        let (tenure, sectors) = (replica.resource.tenure(), replica.resource.device_sectors(volume));
+        let tenure = replica.resource.tenure();
+        let sectors = replica.resource.device_sectors(volume);
         let is_alone = replica.is_alone;
         let (cells, choice) = match chosen {
             Some(Chosen::Read(cell)) => (Some(cell..cell + 1), READS.start),
@@ -283,7 +284,8 @@ impl Simulation {
         assert_eq!(data.len() as u64, cells.len() as u64 * CELL_SECTORS * SECTOR, "a read returns its whole range");
         for ((cell, answered), bytes) in cells.clone().zip(answered).zip(data.chunks((CELL_SECTORS * SECTOR) as usize))
         {
-            let (found, known) = (stamp_in(Some(bytes)), &mut self.ledger.cells[volume][cell]);
+            let found = stamp_in(Some(bytes));
+            let known = &mut self.ledger.cells[volume][cell];
             if known.latest_for(found) < known.answered.min(*answered) || found > known.submitted {
                 let sector = self.profile.sector_of(cell);
                 return self

@@ -63,7 +63,8 @@ pub(super) fn queue_delay(sim: &mut Simulation, last: &mut u64) -> u64 {
 
 impl Daemon {
     pub(super) fn start(sim: &mut Simulation, host: HostId, incarnation: Incarnation) -> Self {
-        let (store, clock) = (std::mem::take(&mut sim.hosts[host].store), sim.clock(host));
+        let store = std::mem::take(&mut sim.hosts[host].store);
+        let clock = sim.clock(host);
         let is_fresh_boot = !sim.hosts[host].has_run_agent;
         let controller = Controller::new(NAMES[host].into(), incarnation, LeaseTiming::ORDINARY, is_fresh_boot);
         let controller = sim.take_resumption(host).into_iter().fold(controller, Controller::with_resumption);

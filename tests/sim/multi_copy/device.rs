@@ -48,7 +48,8 @@ impl Device {
 impl Simulation {
     /// What a daemon that starts on `host` continues.
     pub(super) fn take_resumption(&mut self, host: HostId) -> Option<Resumption> {
-        let (now, device) = (self.clock(host), &mut self.hosts[host].device);
+        let now = self.clock(host);
+        let device = &mut self.hosts[host].device;
         let planned = device.handover_deadline.take().filter(|deadline| now < *deadline);
         let mut grants = BTreeMap::new();
         if self.profile.claims_after_crash || planned.is_some() {
@@ -78,7 +79,9 @@ impl Simulation {
     fn check_takeover(&mut self, host: HostId) {
         let Some(resource) = self.running(host).map(|replica| &replica.resource) else { return };
         let source = resource.copy_status(self.clock(host)).and_then(|status| status.source);
-        let (source, role, name) = (source.map_or(host, |node| host_of(&node)), resource.role(), NAMES[host]);
+        let source = source.map_or(host, |node| host_of(&node));
+        let role = resource.role();
+        let name = NAMES[host];
         let mut cells = self.ledger.cells.iter().flatten().zip(self.hosts[source].storage.stamps.iter().flatten());
         // A flush that fails while no daemon serves the device is reported to none.
         if cells.any(|(known, found)| known.latest_for(*found) < known.answered)

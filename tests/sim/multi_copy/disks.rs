@@ -296,7 +296,8 @@ fn describe(operation: &DiskOperation) -> String {
         DiskOperation::Read { offset, bytes, .. } => format!("read {} +{}", offset / SECTOR, bytes / SECTOR),
         DiskOperation::Write { offset, payload, preflush, fua, .. } => {
             let flags = [(*preflush, " preflush"), (*fua, " fua")].map(|(on, text)| if on { text } else { "" });
-            let (sectors, stamp) = (payload.len() as u64 / SECTOR, stamp_in(Some(payload)));
+            let sectors = payload.len() as u64 / SECTOR;
+            let stamp = stamp_in(Some(payload));
             format!("write {} +{sectors} stamp {stamp}{}", offset / SECTOR, flags.concat())
         }
         DiskOperation::Zero { offset, bytes, .. } => format!("zero {} +{}", offset / SECTOR, bytes / SECTOR),

@@ -191,7 +191,8 @@ impl Simulation {
             Fault::BadSector => self.break_sector(host, duration),
             Fault::DiskStall => self.hosts[host].storage.stalled_until = until,
             Fault::Detach => {
-                let (volume, force) = (self.any_volume(), self.rng.coin());
+                let volume = self.any_volume();
+                let force = self.rng.coin();
                 self.on_disk_lost(host);
                 self.admin_command(host, Command::Detach { volume, force });
             }
@@ -212,7 +213,8 @@ impl Simulation {
             Fault::Force if !self.log.members.contains(&host) => self.force(host),
             Fault::Force => {}
             Fault::Verify => {
-                let (holder, volume) = (self.log.holder().unwrap_or(host), self.any_volume());
+                let holder = self.log.holder().unwrap_or(host);
+                let volume = self.any_volume();
                 self.admin_command(holder, Command::Verify { volume, start: None, stop: None });
             }
             Fault::PauseSync => {

@@ -263,8 +263,10 @@ impl Simulation {
         }
         let lost_up_to = state.excuses.lost_cache.map_or(0, |(stamp, _)| stamp);
         for cell in cells {
-            let (known, sector) = (self.ledger.cells[volume][cell], self.profile.sector_of(cell));
-            let (found, name) = (state.storage.stamps[volume][cell], NAMES[host]);
+            let known = self.ledger.cells[volume][cell];
+            let sector = self.profile.sector_of(cell);
+            let found = state.storage.stamps[volume][cell];
+            let name = NAMES[host];
             let needed = if known.answered <= lost_up_to { known.flushed } else { known.answered };
             if known.latest_for(found) < needed {
                 let what = format_args!("{name} is in sync but has {found} in sector {sector} of {volume}: {known:?}");
@@ -350,7 +352,8 @@ impl Simulation {
     /// The copy on a host, if its marks are valid: it is attached, in the copy set, and has a current generation.
     fn marking_copy(&self, host: HostId, volume: usize) -> Option<MarkingCopy<'_>> {
         let replica = self.running(host).filter(|it| it.resource.is_multi_copy() && !self.ledger.is_corrupted)?;
-        let (entry, generations) = (self.log.copies()?.set.hosts.get(NAMES[host])?, self.log.generations.as_ref()?);
+        let entry = self.log.copies()?.set.hosts.get(NAMES[host])?;
+        let generations = self.log.generations.as_ref()?;
         let generation = replica.resource.superblock(volume)?.generations.current;
         let DiskMatch::Current(number) = generations.classify(volume as u16, NAMES[host], generation) else {
             return None;
@@ -369,7 +372,8 @@ impl Simulation {
         if self.profile.has_operations() && !self.ledger.may_resync_extents && !self.log.members.contains(&host) {
             self.count("writes to a returning copy that R4 has checked");
         }
-        let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
+        let first = start / BLOCK;
+        let last = (end - 1) / BLOCK;
         let is_expected = if self.ledger.may_resync_extents {
             let is_written = |extent: u64| {
                 let span = (extent * EXTENT_BLOCKS * BLOCK, (extent + 1) * EXTENT_BLOCKS * BLOCK);
@@ -454,7 +458,8 @@ impl Simulation {
             None => return,
         };
         for (volume, other) in (0..self.profile.volumes).flat_map(|it| hosts[1..].iter().map(move |host| (it, *host))) {
-            let (pair, names) = ([hosts[0], other], [NAMES[hosts[0]], NAMES[other]]);
+            let pair = [hosts[0], other];
+            let names = [NAMES[hosts[0]], NAMES[other]];
             let sizes = pair.map(|host| self.running(host).map_or(0, |it| it.resource.device_sectors(volume)));
             let [ours, theirs] = pair.map(|host| &self.hosts[host].storage.devices[volume].view);
             if sizes[0] != sizes[1] {

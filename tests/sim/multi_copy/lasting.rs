@@ -179,7 +179,8 @@ impl Simulation {
 
     /// Hangs the other Secondary. The slow copy must take its place.
     fn expect_return(&mut self, slow: HostId, secondaries: &[HostId]) {
-        let (was_dropped, until) = (!self.log.members.contains(&slow), self.now + 30 * SECOND);
+        let was_dropped = !self.log.members.contains(&slow);
+        let until = self.now + 30 * SECOND;
         for host in secondaries.iter().filter(|host| **host != slow) {
             self.hosts[*host].storage.stalled_until = until;
         }

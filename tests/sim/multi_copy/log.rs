@@ -104,7 +104,8 @@ impl Simulation {
             self.fail("C11", "two members have committed different entries");
         }
         while self.log.len() < raft.committed {
-            let (slot, before) = (&raft.store.log[self.log.len()], Arc::clone(self.log.state()));
+            let slot = &raft.store.log[self.log.len()];
+            let before = Arc::clone(self.log.state());
             let (true, Payload::Command(entry)) = (self.log.committed.apply(Rc::clone(slot)), &slot.payload) else {
                 continue;
             };
@@ -123,7 +124,8 @@ impl Simulation {
 
     fn on_record_changed(&mut self, before: &ClusterState, entry: &Entry) {
         let state = Arc::clone(self.log.state());
-        let (old, new) = (record_in(before, self.resource), record_in(&state, self.resource));
+        let old = record_in(before, self.resource);
+        let new = record_in(&state, self.resource);
         let number = self.log.copies().map(|copies| copies.number);
         self.note(|| format!("RECORD epoch {} number {number:?} in sync {:?}", new.epoch, new.counted.keys()));
         match entry {

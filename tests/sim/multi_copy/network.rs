@@ -148,8 +148,11 @@ impl Simulation {
 
     /// Gives a new socket to its replica. `dialled` is the peer's index at the end that has connected.
     fn on_opened(&mut self, end: EndId, dialled: Option<usize>) {
-        let (End { host, run, state, is_cut, .. }, other) = (&self.network.ends[end], self.network.ends[end ^ 1].host);
-        let (host, is_cut, socket) = (*host, *is_cut, SocketId(end as u64));
+        let End { host, run, state, is_cut, .. } = &self.network.ends[end];
+        let other = self.network.ends[end ^ 1].host;
+        let host = *host;
+        let is_cut = *is_cut;
+        let socket = SocketId(end as u64);
         let replica = self.hosts[host].replica.as_ref().filter(|it| it.run == *run && *state == EndState::Opening);
         let event = replica.and_then(|replica| match dialled {
             Some(peer) => Some(Event::Dialled { peer, socket }),
@@ -177,7 +180,8 @@ impl Simulation {
         if state == EndState::Open {
             self.note(|| format!("{}: socket {end} ends: {reason}", NAMES[host]));
             self.network.ends[end].state = EndState::Gone;
-            let (now, other) = (self.clock(host), self.network.ends[end ^ 1].host);
+            let now = self.clock(host);
+            let other = self.network.ends[end ^ 1].host;
             if let Some(replica) = self.hosts[host].replica.as_mut().filter(|_| self.profile.changes_paths)
                 && let Some(peer) = replica.peer_index(other)
             {
@@ -188,7 +192,8 @@ impl Simulation {
     }
 
     pub(super) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
-        let (end, payload_bytes) = (socket.0 as EndId, payload.as_ref().map_or(0, Bytes::len));
+        let end = socket.0 as EndId;
+        let payload_bytes = payload.as_ref().map_or(0, Bytes::len);
         let [from, to] = [end, end ^ 1].map(|end| NAMES[self.network.ends[end].host]);
         self.hash = mix(self.hash ^ head.len() as u64 ^ (payload_bytes as u64) << 20);
         self.note(|| format!("{from}: sends to {to} on {end}: {} +{payload_bytes}", describe_packet(&head)));
@@ -210,8 +215,10 @@ impl Simulation {
         if self.network.ends[end].queue.is_empty() && !self.network.ends[end].is_finishing {
             return;
         }
-        let (from, to) = (self.network.ends[end].host, self.network.ends[end ^ 1].host);
-        let (latency, large_from) = (self.latency(from, to), self.network.large_blocked_until[from][to]);
+        let from = self.network.ends[end].host;
+        let to = self.network.ends[end ^ 1].host;
+        let latency = self.latency(from, to);
+        let large_from = self.network.large_blocked_until[from][to];
         let state = &mut self.network.ends[end];
         let mut arrival = state.wire.back().map_or(0, |(at, _)| *at).max(self.now + latency);
         let before = state.taken;
@@ -245,7 +252,8 @@ impl Simulation {
 
     /// Schedules the arrival of the next piece at `end`, if it can receive.
     fn schedule_arrival(&mut self, end: EndId) {
-        let (receiver, sender) = (&self.network.ends[end], &self.network.ends[end ^ 1]);
+        let receiver = &self.network.ends[end];
+        let sender = &self.network.ends[end ^ 1];
         let Some(&(at, _)) = sender.wire.front() else { return };
         if !receiver.has_arrival_event && receiver.state == EndState::Open && !receiver.is_throttled && !sender.is_cut {
             let at = at.max(self.network.blocked_until[sender.host][receiver.host]);
@@ -256,7 +264,8 @@ impl Simulation {
 
     fn on_arrival(&mut self, end: EndId) {
         self.network.ends[end].has_arrival_event = false;
-        let (receiver, sender) = (&self.network.ends[end], &self.network.ends[end ^ 1]);
+        let receiver = &self.network.ends[end];
+        let sender = &self.network.ends[end ^ 1];
         let may_arrive = !receiver.is_throttled && !sender.is_cut && !self.is_blocked(sender.host, receiver.host);
         let sender = &mut self.network.ends[end ^ 1];
         if may_arrive && let Some((_, bytes)) = sender.wire.pop_front() {
@@ -322,7 +331,8 @@ impl Simulation {
     /// Breaks every connection between two hosts.
     pub(super) fn reset_link(&mut self, one: HostId, other: HostId) {
         for end in 0..self.network.ends.len() {
-            let (ours, theirs) = (&self.network.ends[end], &self.network.ends[end ^ 1]);
+            let ours = &self.network.ends[end];
+            let theirs = &self.network.ends[end ^ 1];
             if (ours.host, theirs.host) == (one, other) && ours.state != EndState::Gone {
                 self.break_connection(end, 5 * MILLISECOND);
             }

@@ -215,7 +215,8 @@ impl Simulation {
     /// Corrupts a block of one copy of an idle resource. Verify must name that copy, and repair must restore the block.
     pub(super) fn corrupt_and_repair(&mut self) {
         let Some(holder) = self.log.holder() else { return };
-        let (victim, voters) = (*self.rng.pick(&self.log.members), self.log.members.len());
+        let victim = *self.rng.pick(&self.log.members);
+        let voters = self.log.members.len();
         self.wait_for_verify(holder);
         let block = self.rng.below(self.profile.blocks[0]);
         self.note(|| format!("FAULT block {block} of {} is corrupted", NAMES[victim]));

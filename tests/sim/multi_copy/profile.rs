@@ -253,7 +253,8 @@ pub(crate) struct Profile {
 impl Profile {
     /// Draws one of the other profiles, or any combination of their features.
     pub(crate) fn mixed(seed: u64) -> Self {
-        let (profile, mut rng) = (Self::any(seed), Rng::new(seed).fork(27));
+        let profile = Self::any(seed);
+        let mut rng = Rng::new(seed).fork(27);
         let has_long_start = rng.chance(50) && profile.origin != Origin::Pair && !profile.is_large();
         Self { makes_checkpoints: rng.chance(300), has_long_start, ..profile }
     }
@@ -319,7 +320,8 @@ impl Profile {
 
     /// Two copies in a cluster of two voters, usually with fence devices or a quorum disk.
     pub(crate) fn two_voters(seed: u64) -> Self {
-        let (mut profile, mut rng) = (Self::draw(seed, Features::default()).varied(), Rng::new(seed).fork(2));
+        let mut profile = Self::draw(seed, Features::default()).varied();
+        let mut rng = Rng::new(seed).fork(2);
         profile.set.hosts.retain(|_, host| host.node_id < 2);
         set_minimums(&mut profile.set, profile.has_majority, |_| true);
         profile.faults.push(*rng.pick(NODE_LOSSES));

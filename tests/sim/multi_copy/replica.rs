@@ -156,7 +156,8 @@ impl Simulation {
     pub(super) fn call(&mut self, host: HostId, work: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>)) {
         let clock = self.clock(host);
         let Some(replica) = &mut self.hosts[host].replica else { return };
-        let (mut actions, run) = (std::mem::take(&mut replica.actions), replica.run);
+        let mut actions = std::mem::take(&mut replica.actions);
+        let run = replica.run;
         work(&mut replica.resource, clock, &mut actions);
         replica.events += 1;
         let observed = self.watch.observe(host, &replica.resource, &mut actions);
@@ -522,7 +523,8 @@ impl Simulation {
             Some(peer) => *peer = settings.clone(),
             None => replica.peers.push(settings.clone()),
         }
-        let (mut result, name) = (Ok(()), settings.name.clone());
+        let mut result = Ok(());
+        let name = settings.name.clone();
         self.call(host, |resource, now, actions| result = resource.set_peer(now, index, settings, actions));
         self.note(|| format!("{}: peer {index} is {name}: {result:?}", NAMES[host]));
         if let (Err(_), Some(replica)) = (result, &mut self.hosts[host].replica) {
@@ -595,7 +597,9 @@ pub(super) fn describe_report(report: &CopyReport) -> String {
         format!(" {node} {:?}{} {:?}", peer.state, if peer.is_confirmed { "+" } else { "" }, peer.stored_number)
     });
     let primary = report.primary_epoch.map(|epoch| {
-        let (source, lost, gate) = (report.has_source, report.has_lost_source, report.is_gate_open);
+        let source = report.has_source;
+        let lost = report.has_lost_source;
+        let gate = report.is_gate_open;
         format!(" Primary {epoch} source {source} lost {lost} gate {gate}:{}", peers.collect::<String>())
     });
     format!("report {} {:?} {:?}{}", report.view_number, report.disk, report.stored_number, primary.unwrap_or_default())

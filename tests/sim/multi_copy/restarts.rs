@@ -150,8 +150,10 @@ impl Simulation {
     }
 
     pub(super) fn continue_wait(&mut self, host: HostId, start: u64, wait: Wait) {
-        let (now, clock, is_paused, is_awaited) =
-            (self.now, self.clock(host), self.is_paused(host), self.may_hand_over(host));
+        let now = self.now;
+        let clock = self.clock(host);
+        let is_paused = self.is_paused(host);
+        let is_awaited = self.may_hand_over(host);
         let state = &mut self.hosts[host];
         let Some(daemon) = state.daemon.as_mut().filter(|_| state.starts == start) else { return };
         let is_done = daemon.controller.is_replacement_step_done();
@@ -223,7 +225,8 @@ impl Simulation {
         self.stop_in_place(holder);
         run_until(self, |sim| {
             let generation = sim.log.copies().is_none().then(|| sim.generation_of_stopped_pair())??;
-            let (nodes, set) = (sim.profile.set.hosts.keys().cloned().collect(), Some(sim.profile.set.clone()));
+            let nodes = sim.profile.set.hosts.keys().cloned().collect();
+            let set = Some(sim.profile.set.clone());
             sim.submit(grant_changes(sim.log.state(), [GrantChange::ChangeRules { nodes, generation, set }]));
             Some("the pair is not converted")
         });

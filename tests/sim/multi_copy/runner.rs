@@ -125,7 +125,8 @@ fn check_images_become_old(sim: &mut Simulation) {
     run_until_serving(sim);
     // A location rule may still move the role.
     sim.run(2 * SECOND);
-    let (number, stamp) = (sim.log.copies().map(|copies| copies.number), sim.ledger.last_stamp);
+    let number = sim.log.copies().map(|copies| copies.number);
+    let stamp = sim.ledger.last_stamp;
     run_until(sim, |sim| {
         (!sim.ledger.cells.iter().flatten().any(|cell| cell.answered > stamp)).then_some("no write succeeds")
     });

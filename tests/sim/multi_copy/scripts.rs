@@ -115,7 +115,8 @@ fn copy_that_missed_a_force_and_a_grow_loses_its_data_in_the_added_space() {
 
 #[test]
 fn copy_that_was_cut_back_gets_the_data_of_a_larger_forced_disk() {
-    let (mut runs, mut complete_runs) = (0, 0);
+    let mut runs = 0;
+    let mut complete_runs = 0;
     for seed in sample(1..11) {
         let outcome = run(smaller_and_then_larger_disk_forced(seed), false);
         assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);

@@ -101,7 +101,8 @@ fn count_steps(sim: &mut Simulation, requests: &[Chosen], [round_trip, write, fl
 }
 
 fn latency_of(sim: &mut Simulation, requests: &[Chosen]) -> u64 {
-    let (holder, since) = (sim.log.holder().expect("the volume is served"), sim.now);
+    let holder = sim.log.holder().expect("the volume is served");
+    let since = sim.now;
     for request in requests {
         sim.send_request(holder, Some(*request));
         while sim.failure.is_none() && !sim.clients.is_idle() && sim.now < since + SECOND {

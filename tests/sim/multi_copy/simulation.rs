@@ -217,7 +217,8 @@ impl Simulation {
 
     /// Runs for `duration`, or until an invariant is violated.
     pub(super) fn run(&mut self, duration: u64) {
-        let (end, selected) = (self.now + duration, self.resource);
+        let end = self.now + duration;
+        let selected = self.resource;
         while self.failure.is_none() {
             let Some(&Reverse((at, _, slot))) = self.queue.peek().filter(|Reverse((at, ..))| *at < end) else {
                 self.now = end;

@@ -29,7 +29,8 @@ pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
             scenario.until_disk(0, DiskState::Diskless);
         }
 
-        let (layout, hits_bitmap) = (scenario.sim.layouts[0], seed & 2 != 0);
+        let layout = scenario.sim.layouts[0];
+        let hits_bitmap = seed & 2 != 0;
         let (offset, at) = if hits_bitmap { (layout.bitmap, 0) } else { (layout.superblock, 8) };
         let disk = &mut scenario.sim.nodes[0].disks[0];
         let mut bytes = disk.view.read(offset / SECTOR, 1).to_vec();
@@ -67,7 +68,8 @@ fn bad_sector_in_the_bitmap_or_activity_log_is_rewritten_and_loses_no_write() {
         scenario.command(0, Command::Detach { volume: 0, force: false });
         scenario.until_disk(0, DiskState::Diskless);
 
-        let (layout, hits_bitmap) = (scenario.sim.layouts[0], seed & 2 != 0);
+        let layout = scenario.sim.layouts[0];
+        let hits_bitmap = seed & 2 != 0;
         let offset = if hits_bitmap { layout.bitmap } else { layout.activity_log };
         scenario.sim.nodes[0].disks[0].unreadable.insert(offset / SECTOR);
         scenario.sim.invariants.full_sync_was_due[0] = hits_bitmap;

@@ -64,7 +64,8 @@ impl Scenario {
 fn repair_from_either_node_loses_no_concurrent_write() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
     for seed in sample(0..12) {
-        let (target, requester) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
+        let target = (seed % 2) as usize;
+        let requester = (seed / 2 % 2) as usize;
         let mut profile = Profile::plain(seed, 2);
         profile.protocol = protocols[(seed % 3) as usize];
         let mut scenario = Scenario::with_differences(profile, target);
@@ -310,7 +311,8 @@ fn resync_after_a_verify_and_a_site_power_loss_saves_only_the_differences() {
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
     for seed in sample(80..86) {
-        let (reverted, is_demoted_first) = ((seed % 2) as usize, seed % 4 == 1);
+        let reverted = (seed % 2) as usize;
+        let is_demoted_first = seed % 4 == 1;
         let mut scenario = Scenario::serving(Profile::plain(seed, 6));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();

@@ -178,7 +178,8 @@ fn zeroed_growth_keeps_the_peer_up_to_date_and_adds_zeroes_through_any_crash() {
         let mut scenario = Scenario::serving(Profile { has_automatic_resync: true, ..Profile::plain(seed, BEFORE) });
         (0..10).for_each(|number| scenario.write_somewhere(number));
         scenario.until_requests_done();
-        let (old, sectors) = (scenario.facts(0).device_sectors, scenario.grow_disks());
+        let old = scenario.facts(0).device_sectors;
+        let sectors = scenario.grow_disks();
         scenario.resize(0, None);
         let deadline = scenario.sim.now + SECOND;
         for _ in 0..(seed - 600) * 2 {

@@ -79,7 +79,8 @@ fn one_resolve_command_on_either_node_ends_a_split_brain() {
 fn split_brain_resolution_completes_after_a_node_dies_midway() {
     for seed in sample(820..850) {
         let (mut scenario, before) = detected_split_brain(seed);
-        let (on, crashes) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
+        let on = (seed % 2) as usize;
+        let crashes = (seed / 2 % 2) as usize;
         scenario.run_for(SECOND);
         resolve_on(&mut scenario, on);
         let moment = [0, 1, 2, 4, 8, 30, 120, 160][(seed / 4 % 8) as usize];

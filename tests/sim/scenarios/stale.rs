@@ -370,9 +370,12 @@ fn a_primary_keeps_its_good_disk_if_an_inconsistent_peer_is_lost_during_the_atta
 fn a_shrink_whose_reply_is_lost_is_undone_whatever_happens_to_the_requester() {
     for (seed, event) in (780..).zip(["restart", "promotion", "detach", "nothing"]) {
         let mut scenario = serving(seed, Fencing::DontCare);
-        let (before, smaller) = (scenario.facts(0).device_sectors, 16_000);
+        let before = scenario.facts(0).device_sectors;
+        let smaller = 16_000;
         scenario.sim.network.blocked = [true, false];
-        let (sectors, assume_peer_has_space, assume_clean) = (Some(smaller), false, false);
+        let sectors = Some(smaller);
+        let assume_peer_has_space = false;
+        let assume_clean = false;
         scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean, force: false });
         scenario.run_for(SECOND);
         scenario.expect(scenario.facts(0).device_sectors == smaller, "the Primary has shrunk");
@@ -405,7 +408,9 @@ fn a_shrink_whose_reply_is_lost_is_undone_whatever_happens_to_the_requester() {
 #[test]
 fn a_completed_shrink_is_not_undone_for_a_new_disk() {
     let mut scenario = serving(790, Fencing::DontCare);
-    let (sectors, assume_peer_has_space, assume_clean) = (Some(16_000), false, false);
+    let sectors = Some(16_000);
+    let assume_peer_has_space = false;
+    let assume_clean = false;
     scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean, force: false });
     scenario.run_for(SECOND);
     scenario.sim.layouts[0].usable_sectors = 16_000;

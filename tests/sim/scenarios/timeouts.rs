@@ -155,7 +155,8 @@ fn requests_wait_for_a_silent_peer_only_until_the_timeouts() {
     for seed in sample(0..300) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 8, true));
         let peer = &scenario.sim.profile.peer;
-        let (reply_timeout, ping_timeout) = (peer.timeout * peer.ko_count, peer.ping_interval + peer.ping_timeout);
+        let reply_timeout = peer.timeout * peer.ko_count;
+        let ping_timeout = peer.ping_interval + peer.ping_timeout;
         scenario.write(0, 0, 8);
         scenario.run_for(seed * 37 * MILLISECOND % SECOND);
         let timeout = match seed % 5 {
@@ -178,7 +179,8 @@ fn requests_wait_for_a_silent_peer_only_until_the_timeouts() {
         let since = scenario.sim.now;
         scenario.until_requests_done();
         // Clocks can be 10% off, and continuing alone needs some metadata writes.
-        let (waited, bound) = (scenario.sim.now - since, timeout.as_nanos() as u64 * 10 / 9 + SECOND);
+        let waited = scenario.sim.now - since;
+        let bound = timeout.as_nanos() as u64 * 10 / 9 + SECOND;
         scenario.expect(waited <= bound, &format!("L2: seed {seed}: a request has waited {waited} ns, beyond {bound}"));
     }
 }

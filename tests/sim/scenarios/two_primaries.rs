@@ -66,7 +66,8 @@ fn run_random_load(scenario: &mut Scenario, rng: &mut Rng) {
 /// Every write gets a reply, the nodes stay connected, and both disks end with the same one of the last writes.
 #[test]
 fn concurrent_writes_of_two_primaries_leave_identical_disks() {
-    let (mut superseded, mut retried) = (0, 0);
+    let mut superseded = 0;
+    let mut retried = 0;
     for seed in 0..crate::runner::env_number("SHIMAI_SIM_SEEDS").unwrap_or(if IS_SAMPLED { 3 } else { 300 }) {
         let profile = if seed % 2 == 0 { Profile::plain(seed, 16) } else { Profile::idle(seed, 16, true) };
         let mut scenario = two_primaries(profile);

@@ -89,7 +89,8 @@ fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
     let mut scenario = Scenario::serving(Profile::plain(370, 200));
     scenario.command(0, Command::Detach { volume: 0, force: false });
     scenario.until_disk(0, DiskState::Diskless);
-    let (sessions, since) = (scenario.sim.invariants.sessions, scenario.sim.now);
+    let sessions = scenario.sim.invariants.sessions;
+    let since = scenario.sim.now;
     let mebibyte = 2048;
     for number in 0..160 {
         scenario.write(0, number * mebibyte, mebibyte);

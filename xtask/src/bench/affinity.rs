@@ -9,8 +9,8 @@ pub(super) const THIS_THREAD: Pid = Pid::from_raw(0);
 
 /// Returns the first of these CPUs, and the others.
 pub(super) fn split(mut others: CpuSet) -> Result<[CpuSet; 2]> {
-    let (index, mut first) =
-        ((0..CpuSet::count()).find(|it| others.is_set(*it) == Ok(true)).unwrap_or(0), CpuSet::new());
+    let index = (0..CpuSet::count()).find(|it| others.is_set(*it) == Ok(true)).unwrap_or(0);
+    let mut first = CpuSet::new();
     others.unset(index).and(first.set(index))?;
     ensure!(others != CpuSet::new(), "this benchmark needs two CPUs");
     Ok([first, others])

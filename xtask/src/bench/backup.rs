@@ -83,8 +83,8 @@ impl Subject {
 pub(crate) fn backup() -> Result<()> {
     const BACKUP: &str = "backup data backups";
     const RESTORE: &str = "restore --yes --no-snapshot data backups";
-    let (mib, scratch) =
-        (setting("SHIMAI_BENCH_MIB", DATA_MIB)?.min(1024) as u64, Store::Cached.temporary_directory()?);
+    let mib = setting("SHIMAI_BENCH_MIB", DATA_MIB)?.min(1024) as u64;
+    let scratch = Store::Cached.temporary_directory()?;
     let root = fs::canonicalize(scratch.path())?;
     let mut small = Subject::new(0, 1, mib, root.join("small"))?;
     heading(COLUMNS);

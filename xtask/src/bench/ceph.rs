@@ -51,7 +51,8 @@ const COLUMNS: &[&str] = &[
 
 pub(crate) fn ceph() -> Result<()> {
     isolated(|network| {
-        let (mib, seconds) = (setting("SHIMAI_BENCH_MIB", IMAGE_MIB)? as u64, setting("SHIMAI_BENCH_SECONDS", 1)?);
+        let mib = setting("SHIMAI_BENCH_MIB", IMAGE_MIB)? as u64;
+        let seconds = setting("SHIMAI_BENCH_SECONDS", 1)?;
         let disk = FileSystem::journalled(3 * osd_mib(mib) + (1 + 2 + 3) * mib)?;
         let ceph = Ceph::start(network, &disk, mib)?;
         let volumes =

@@ -196,7 +196,8 @@ pub(super) struct WriteStatistics {
 
 /// Writes 4 KiB at a time, and connects again after a failure.
 pub(super) fn keep_writing(socket: &Path, is_done: &AtomicBool) -> WriteStatistics {
-    let (mut writes, mut session) = (WriteStatistics::default(), None);
+    let mut writes = WriteStatistics::default();
+    let mut session = None;
     while !is_done.load(Relaxed) {
         let started_at = Instant::now();
         session = session.map_or_else(|| open(socket), Ok).and_then(write).ok();
@@ -217,7 +218,9 @@ pub(super) fn open(socket: &Path) -> Result<UnixStream> {
 }
 
 pub(super) fn write(mut volume: UnixStream) -> Result<UnixStream> {
-    let (magic_and_write, cookie_and_offset, mut reply) = (&b"\x25\x60\x95\x13\0\0\0\x01"[..], [0; 16], [0; 16]);
+    let magic_and_write = &b"\x25\x60\x95\x13\0\0\0\x01"[..];
+    let cookie_and_offset = [0; 16];
+    let mut reply = [0; 16];
     volume.write_all(&[magic_and_write, &cookie_and_offset, &4096_u32.to_be_bytes(), &[1; 4096]].concat())?;
     volume.read_exact(&mut reply)?;
     ensure!(reply[4..8] == [0; 4], "a write has failed: {reply:?}");

@@ -39,8 +39,9 @@ pub(crate) fn peers() -> Result<()> {
     heading(COLUMNS);
     let deep = [Load::WRITE, Load::READ].map(|load| [load, Load { connections: 4, ..load }]).concat();
     let store = Store::Memory;
-    let (ours, nbdkit, qemu) =
-        (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?, Server::qemu(store)?);
+    let ours = start_warm_server(Setup::standalone(store))?;
+    let nbdkit = Server::nbdkit(store)?;
+    let qemu = Server::qemu(store)?;
     for load in &deep {
         let [own, first, second] = rounds(|side| load.run_on([&ours, &nbdkit, &qemu][side]))?;
         for peer in [("nbdkit", &first[..]), ("qemu-nbd", &second)] {
@@ -57,12 +58,14 @@ pub(crate) fn peers() -> Result<()> {
         compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[RATE, CPU])?;
     }
     let store = Store::Cached;
-    let (ours, nbdkit) = (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?);
+    let ours = start_warm_server(Setup::standalone(store))?;
+    let nbdkit = Server::nbdkit(store)?;
     for load in [Load::WRITE, Load::READ] {
         compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[CPU])?;
     }
     let store = Store::Direct;
-    let (ours, qemu) = (start_warm_server(Setup::standalone(store))?, Server::qemu(store)?);
+    let ours = start_warm_server(Setup::standalone(store))?;
+    let qemu = Server::qemu(store)?;
     let measures = [CPU, RATE];
     deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &measures))
 }
@@ -74,14 +77,16 @@ pub(crate) fn threads() -> Result<()> {
     let deep = [Load::WRITE, Load::READ];
     let others = [deep.map(|load| Load { depth: 1, ..load }), [Load::LONG_WRITE, Load::LONG_READ]].concat();
     for (store, others) in [(Store::Memory, &others[..]), (Store::Cached, &[])] {
-        let (ours, nbdkit) = (on_threads(store)?, Server::nbdkit(store)?);
+        let ours = on_threads(store)?;
+        let nbdkit = Server::nbdkit(store)?;
         for load in deep.iter().chain(others) {
             compare(store, *load, ("", &ours), ("nbdkit", &nbdkit), &[CPU])?;
         }
     }
     // Only here does every request go through a disk thread. nbdkit has no O_DIRECT.
     let store = Store::Direct;
-    let (ours, qemu) = (on_threads(store)?, Server::qemu(store)?);
+    let ours = on_threads(store)?;
+    let qemu = Server::qemu(store)?;
     let measures = [CPU, RATE];
     deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &measures))
 }
@@ -91,7 +96,8 @@ pub(crate) fn replication() -> Result<()> {
     heading(COLUMNS);
     let shallow = Load { depth: 1, ..Load::WRITE };
     let [memory, direct] = [Store::Memory, Store::Direct].map(Setup::pair);
-    let (in_memory, on_disk) = (start_warm_server(memory)?, start_warm_server(direct)?);
+    let in_memory = start_warm_server(memory)?;
+    let on_disk = start_warm_server(direct)?;
     for (store, pair) in [(Store::Memory, &in_memory), (Store::Direct, &on_disk)] {
         let alone = start_warm_server(Setup::standalone(store))?;
         for load in [Load::WRITE, shallow] {

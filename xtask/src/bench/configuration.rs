@@ -40,11 +40,12 @@ fn start_cluster() -> Result<Cluster> {
 }
 
 pub(crate) fn configuration() -> Result<()> {
-    let (services, changes) =
-        (setting("SHIMAI_BENCH_SERVICES", 990)?.max(2), setting("SHIMAI_BENCH_CHANGES", 200)?.max(1));
+    let services = setting("SHIMAI_BENCH_SERVICES", 990)?.max(2);
+    let changes = setting("SHIMAI_BENCH_CHANGES", 200)?.max(1);
     let constraints = services * 2000 / 990;
     let cluster = start_cluster()?;
-    let (file, socket) = (cluster.path("large")?, cluster.path("alpha/data.nbd")?);
+    let file = cluster.path("large")?;
+    let socket = cluster.path("alpha/data.nbd")?;
     fs::write(&file, commands(services, constraints))?;
 
     let is_done = AtomicBool::new(false);

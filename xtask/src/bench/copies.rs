@@ -37,7 +37,8 @@ const COLD: Load = Load::WRITE;
 const TURNS_PER_ROUND: usize = 5;
 
 pub(crate) fn copies() -> Result<()> {
-    let (link, remote_disk) = (Arc::new(Link::default()), Store::Memory.temporary_directory()?);
+    let link = Arc::new(Link::default());
+    let remote_disk = Store::Memory.temporary_directory()?;
     let cluster = start_cluster(&link, remote_disk.path())?;
     heading(COLUMNS);
     for (load, speed) in [(HOT, RATE), (Load { depth: 1, ..HOT }, LATENCY)] {
@@ -153,11 +154,13 @@ fn configuration(
     ports: &[SocketAddr],
     delayed: [SocketAddr; 2],
 ) -> Result<String> {
-    let (mut text, mut ports) = (String::new(), ports.chunks(2));
+    let mut text = String::new();
+    let mut ports = ports.chunks(2);
     for (minor, resource) in RESOURCES.into_iter().enumerate() {
         text += &format!("resource {resource} {{ device minor {minor}; {OPTIONS}\n");
         for node in hosts_of(resource) {
-            let (host, image) = (HOSTS[node], image_path(cluster, remote_disk, resource, node)?);
+            let host = HOSTS[node];
+            let image = image_path(cluster, remote_disk, resource, node)?;
             text += &format!("on {host} {{ node-id {node}; disk {image:?}; }}\n");
             for other in &HOSTS[..node] {
                 let is_remote = is_remote(resource, node);

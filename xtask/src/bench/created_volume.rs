@@ -51,7 +51,8 @@ impl CreatedVolume {
 
     /// Creates a volume with default options in a pool on `disk`, on a new cluster in this subnet.
     pub(super) fn with_defaults(disk: &FileSystem, subnet: u8, copies: usize, mib: u64) -> Result<Self> {
-        let (cluster, pool) = (Cluster::of_members(subnet)?, disk.path().join(format!("pool{subnet}")));
+        let cluster = Cluster::of_members(subnet)?;
+        let pool = disk.path().join(format!("pool{subnet}"));
         cluster.run_cli(0, &format!("pool create bench --dir {}", pool.display()))?;
         Self::new(cluster, copies, mib, "--pool bench")
     }

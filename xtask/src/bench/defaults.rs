@@ -87,7 +87,8 @@ pub(crate) fn sparse() -> Result<()> {
         let file = disk.path().join("local");
         make_image(&file, volume.mib << 20)?;
         touch_regions(&file.display().to_string(), volume.mib)?;
-        let (regions, uri) = (volume.mib.div_ceil(REGION_MIB) as f64, volume.uri()?);
+        let regions = volume.mib.div_ceil(REGION_MIB) as f64;
+        let uri = volume.uri()?;
         let before = volume.cluster.cpu_seconds()?;
         touch_regions(&uri, volume.mib)?;
         let cpu_us = (volume.cluster.cpu_seconds()? - before) / regions * 1e6;
@@ -171,7 +172,8 @@ fn begin_resync(volume: &mut CreatedVolume) -> Result<()> {
 
 /// The MiB/s of a running resync, from now on.
 fn resync_rate(volume: &CreatedVolume) -> Result<f64> {
-    let (before, began) = (volume.out_of_sync_mib()?, Instant::now());
+    let before = volume.out_of_sync_mib()?;
+    let began = Instant::now();
     ensure!(before > 0.0, "the resync was too short to measure; raise SHIMAI_BENCH_MIB");
     let mut left = before;
     poll(RESYNC_TIME_MAX, || {

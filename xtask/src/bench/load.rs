@@ -56,7 +56,8 @@ impl Load {
 
     /// Returns the system calls per request of the server's first process.
     pub(super) fn system_calls(self, server: &Server) -> Result<f64> {
-        let (mut perf, counted) = (Command::new("perf"), server.path("counted"));
+        let mut perf = Command::new("perf");
+        let counted = server.path("counted");
         perf.args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &server.processes[0].id().to_string(), "-o"]);
         let sample = self.run(server, perf.arg(&counted).arg("--").arg(program("shimai").get_program()))?;
         let text = std::fs::read_to_string(counted)?;
@@ -102,7 +103,8 @@ impl Load {
         let report: Value = serde_json::from_str(&report).context("shimai bench printed no JSON")?;
         let report = &report["kinds"][kind.trim_start_matches("rand")];
         let number = |at| report.pointer(at).and_then(Value::as_f64).with_context(|| format!("no {at} in {report}"));
-        let (requests, per_second) = (number("/requests")?, number("/requests_per_s")?);
+        let requests = number("/requests")?;
+        let per_second = number("/requests_per_s")?;
         Ok(Sample { requests, per_second, p50_us: number("/latency_us/p50")?, cpu_us: cpu_seconds / requests * 1e6 })
     }
 }

@@ -77,7 +77,8 @@ fn measure_idle(cluster: &Cluster, label: &str) -> Result<()> {
 
 /// Kills six members without a copy at once, two voters among them, while a client writes.
 fn measure_loss_of_half(cluster: &mut Cluster) -> Result<()> {
-    let (victims, is_done) = (ZONES..ZONES + MEMBERS / 2, AtomicBool::new(false));
+    let victims = ZONES..ZONES + MEMBERS / 2;
+    let is_done = AtomicBool::new(false);
     let socket = cluster.path(&format!("{}/v0.nbd", primary(&wait_until_ready(cluster)?[0])?))?;
     let (replaced, writes) = std::thread::scope(|scope| {
         let client = scope.spawn(|| keep_writing(&socket, &is_done));
@@ -98,7 +99,8 @@ fn measure_loss_of_half(cluster: &mut Cluster) -> Result<()> {
 
 /// Creates volumes until there are `count` or the time is over, and returns their number.
 fn measure_creates(cluster: &Cluster, count: usize, time_limit: Duration) -> Result<usize> {
-    let (began, mut times) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut times = Vec::new();
     for number in (1..count).take_while(|number| *number == 1 || began.elapsed() < time_limit) {
         // All members share one file system, so their free space would not spread the copies.
         let nodes = [0, 1, 2].map(|copy| host((number + copy) % MEMBERS)).join(",");

@@ -125,10 +125,13 @@ fn open(server: &Server) -> Result<UnixStream> {
 
 /// Writes one block at a time for one `SAMPLE_DURATION`, and returns the latencies.
 pub(super) fn writes(volume: &mut UnixStream) -> Result<Latencies> {
-    let (started_at, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
+    let started_at = Instant::now();
+    let mut latencies = Vec::new();
+    let mut reply = [0; 16];
     while started_at.elapsed() < SAMPLE_DURATION {
         let offset = (latencies.len() as u64 % BLOCKS * u64::from(BLOCK_BYTES)).to_be_bytes();
-        let (magic_and_write, cookie) = (&b"\x25\x60\x95\x13\0\0\0\x01"[..], offset);
+        let magic_and_write = &b"\x25\x60\x95\x13\0\0\0\x01"[..];
+        let cookie = offset;
         let request =
             [magic_and_write, &cookie, &offset, &BLOCK_BYTES.to_be_bytes(), &[1; BLOCK_BYTES as usize]].concat();
         latencies.push(seconds(|| Ok(volume.write_all(&request).and_then(|()| volume.read_exact(&mut reply))?))? * 1e6);
@@ -159,7 +162,8 @@ fn with_health_checks<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Re
 
 /// Sends a GET on a new connection, as HAProxy does, and requires status 200.
 fn get(address: &str, path: &str) -> Result<()> {
-    let (mut stream, mut reply) = (TcpStream::connect(address)?, String::new());
+    let mut stream = TcpStream::connect(address)?;
+    let mut reply = String::new();
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut reply)?;
     ensure!(reply.starts_with("HTTP/1.0 200"), "{path}: {reply}");

@@ -32,11 +32,13 @@ impl PrivateNetwork {
     /// Delays new replication connections between the first `hosts` members of a subnet. Each host still sees the other's
     /// address. A proxy adds the delay, because not every kernel has `netem`.
     pub(super) fn delay(&self, subnet: u8, hosts: u8, each_way: Duration) -> Result<Arc<Link>> {
-        let (link, mut to_proxy, mut from_proxy) = (Arc::default(), String::new(), String::new());
+        let link = Arc::default();
+        let mut to_proxy = String::new();
+        let mut from_proxy = String::new();
         let port = PORT + u16::from(subnet);
         for (source, target) in (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b))).filter(|(a, b)| a != b) {
-            let ([from, to], proxy) =
-                ([source, target].map(|it| member_address(subnet, it)), TcpListener::bind("127.0.0.1:0")?);
+            let [from, to] = [source, target].map(|it| member_address(subnet, it));
+            let proxy = TcpListener::bind("127.0.0.1:0")?;
             // The proxy dials a port that stands for the source, and a mark carries that to the second chain.
             let alias = PORT - 1 - u16::from(source);
             to_proxy += &format!("ip saddr {from} ip daddr {to} tcp dport {port} dnat to {};", proxy.local_addr()?);

@@ -31,7 +31,8 @@ const COLUMNS: &[&str] = &[
 ];
 
 pub(crate) fn pgbench() -> Result<()> {
-    let (scale, seconds) = (setting("SHIMAI_BENCH_SCALE", SCALE)?, setting("SHIMAI_BENCH_SECONDS", 2)?);
+    let scale = setting("SHIMAI_BENCH_SCALE", SCALE)?;
+    let seconds = setting("SHIMAI_BENCH_SECONDS", 2)?;
     heading(COLUMNS);
     [false, true].into_iter().try_for_each(|has_delay| isolated(|network| measure(network, has_delay, scale, seconds)))
 }

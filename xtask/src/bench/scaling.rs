@@ -39,7 +39,8 @@ fn volumes() -> Result<()> {
     heading(&["resources", "volumes of each", "writes/s", "CPU µs", "MiB resident", "down and up, s"]);
     for (resources, volumes) in [(1, 1), (10, 1), (100, 1), (1, 10), (1, 100)] {
         let pair = Server::shimai(Setup { resources, volumes, bytes: 64 << 20, ..Setup::pair(Store::Memory) })?;
-        let (sample, peak) = (Load::WRITE.run_on(&pair)?, pair.peak_mib()?);
+        let sample = Load::WRITE.run_on(&pair)?;
+        let peak = pair.peak_mib()?;
         let again = seconds(|| pair.run_cli(1, "down all").and_then(|_| pair.run_cli(1, "up all")))?;
         print_point(&[resources as u64, volumes as u64], &[sample.per_second, sample.cpu_us, peak, again]);
     }
@@ -83,7 +84,8 @@ pub(crate) fn activity_log() -> Result<()> {
         let mut figures = Vec::new();
         for depth in [1, 32] {
             let transactions = || pair.status_number("/devices/0/al-writes");
-            let (before, sample) = (transactions()?, Load { depth, seconds: 2, ..load }.run_on(&pair)?);
+            let before = transactions()?;
+            let sample = Load { depth, seconds: 2, ..load }.run_on(&pair)?;
             figures.extend([(transactions()? - before) / sample.requests, sample.per_second]);
         }
         print_point(&[extents, extents * 4], &figures);

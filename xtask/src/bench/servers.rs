@@ -111,7 +111,8 @@ impl Server {
     /// Starts a third-party server, appending the socket and the image to `command`.
     fn third_party(store: Store, command: &mut Command) -> Result<Self> {
         let mut server = Self::at(store, "nbd")?;
-        let (socket, image) = (server.path("nbd"), server.path("image"));
+        let socket = server.path("nbd");
+        let image = server.path("image");
         make_image(&image, IMAGE_BYTES)?;
         if store == Store::Direct {
             evict(&image)?;
@@ -156,7 +157,8 @@ impl Server {
 
     fn configure(&self, setup: Setup<'_>) -> Result<()> {
         // Hold all ports until all are allocated, so that they differ.
-        let (mut text, mut held) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut held = Vec::new();
         for resource in 0..setup.resources {
             text += &format!("resource r{resource} {{ protocol C; {}\n", setup.options);
             for host in HOSTS {

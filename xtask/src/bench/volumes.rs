@@ -96,7 +96,8 @@ fn measure_many_volumes(count: usize) -> Result<()> {
     let mut cluster = Cluster::of_members(0)?;
     let create = |number| seconds(|| cluster.run_cli(CLIENT, &format!("volume create v{number} --size 8M {NODES}")));
     let times: Vec<f64> = (0..count).map(create).collect::<Result<_>>()?;
-    let (first, last) = (times[0], times[count - 1]);
+    let first = times[0];
+    let last = times[count - 1];
     print_row(&format!("first `volume create` of {count}"), first, " s");
     print_row(&format!("last `volume create` of {count}"), last, " s");
     let sample = (count / 2).min(10);

@@ -92,7 +92,8 @@ pub(crate) fn check_install() -> Result<()> {
     let mut package = cargo();
     package.args(["package", "--workspace", "--locked", "--target-dir", "target"]);
     run(package.args(unpublished.map(|name| format!("--exclude={name}"))))?;
-    let (root, url) = (tempfile::tempdir()?, format!("file://{}", std::env::current_dir()?.display()));
+    let root = tempfile::tempdir()?;
+    let url = format!("file://{}", std::env::current_dir()?.display());
     let commit = output(Command::new("git").args(["rev-parse", "HEAD"]))?;
     let source = ["install", "--locked", "--git", &url, "--rev", commit.trim(), "shimai"];
     run(cargo().args(source).args(["--debug", "--target-dir", "target", "--root"]).arg(root.path()))?;

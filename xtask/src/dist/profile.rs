@@ -36,7 +36,8 @@ pub(super) fn compiler_flags(scope: &Scope) -> Result<Vec<String>> {
 /// Returns the file with the profile. It trains again only if the program or the workload has changed.
 fn record(merger: &Path) -> Result<PathBuf> {
     let directory = build_directory("training");
-    let (counts, profile) = (directory.join("counts"), directory.join("shimai.profdata"));
+    let counts = directory.join("counts");
+    let profile = directory.join("shimai.profdata");
     let program = compile(&[format!("-Cprofile-generate={}", counts.display())])?;
     let changed = modified(&program)?.max(modified(training::SOURCE.as_ref())?);
     if modified(&profile).is_ok_and(|recorded| recorded > changed) {

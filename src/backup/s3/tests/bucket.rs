@@ -48,8 +48,8 @@ impl Bucket {
         let header = |name: &str| request.headers().get(name).map(|it| it.to_str().unwrap());
         assert!(header("if-match").or(header("if-none-match")).is_none());
         let is_archived = header("x-amz-storage-class") == Some("GLACIER");
-        let (mut reply, mut body) =
-            (Response::builder().header("date", http_date(self.now)).header("etag", "e"), Vec::new());
+        let mut reply = Response::builder().header("date", http_date(self.now)).header("etag", "e");
+        let mut body = Vec::new();
         match (request.method().as_str(), query.contains_key("uploadId")) {
             (_, true) if !self.uploads.contains_key(key) => return refusal(404, "NoSuchUpload"),
             ("PUT", true) => {
@@ -90,8 +90,8 @@ impl Bucket {
             }
             _ if self.objects[key].is_archived => return refusal(403, "InvalidObjectState"),
             _ => {
-                let (data, (first, last)) =
-                    (&self.objects[key].data, header("range").unwrap()[6..].split_once('-').unwrap());
+                let data = &self.objects[key].data;
+                let (first, last) = header("range").unwrap()[6..].split_once('-').unwrap();
                 body = data[first.parse().unwrap()..data.len().min(last.parse::<usize>().unwrap() + 1)].to_vec();
                 reply = reply.header("content-range", format!("bytes {first}-{last}/{}", data.len()));
             }
@@ -116,12 +116,14 @@ impl Bucket {
                 let key = &key[..=prefix.len() + slash];
                 return Some((key, format!("<CommonPrefixes><Prefix>{key}</Prefix></CommonPrefixes>")));
             }
-            let (size, time) = (data.len(), date(*written).replacen(' ', "T", 1));
+            let size = data.len();
+            let time = date(*written).replacen(' ', "T", 1);
             let fields = format!("<Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified>");
             Some((key.as_str(), format!("<Contents>{fields}</Contents>")))
         });
         let after = query.get("continuation-token").map_or("", String::as_str);
-        let (entries, limit) = (BTreeMap::from_iter(entries.filter(|it| it.0 > after)), self.page_keys.unwrap_or(1000));
+        let entries = BTreeMap::from_iter(entries.filter(|it| it.0 > after));
+        let limit = self.page_keys.unwrap_or(1000);
         let next = entries.keys().nth(limit - 1).copied().unwrap_or_default();
         let page: String = entries.into_values().take(limit).collect();
         format!("<ListBucketResult>{page}<NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>")

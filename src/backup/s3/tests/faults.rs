@@ -123,7 +123,8 @@ fn backup_and_its_retention_survive_a_kill_at_each_request() {
     let before = Lab { keep: Some(2), uses_parts: true, ..Lab::default() }.back_up(3);
     for at in 0.. {
         let lab = before.fork();
-        let (mut run, mut writer) = (Run::new(lab.clone(), format!("request {at}")), Writer::start(lab.clone()));
+        let mut run = Run::new(lab.clone(), format!("request {at}"));
+        let mut writer = Writer::start(lab.clone());
         if !run.advance(&mut writer, at) || !run.step(&mut writer, Fault::Kill) {
             return lab.assert_said("old backups deleted: 2");
         }
@@ -166,7 +167,8 @@ fn write_once_bucket_takes_a_backup_whichever_reply_is_lost() {
 
 #[test]
 fn incremental_backup_fails_or_keeps_its_chain_at_each_request_of_a_full_one() {
-    let (before, mut outcomes) = (Lab { keep: Some(1), ..Lab::default() }.back_up(1), BTreeSet::new());
+    let before = Lab { keep: Some(1), ..Lab::default() }.back_up(1);
+    let mut outcomes = BTreeSet::new();
     for at in 0.. {
         let mut run = Run::new(before.fork(), format!("request {at}"));
         let [mut incremental, mut full] = [None, Some(1)].map(|keep| Writer::start(Lab { keep, ..run.lab.clone() }));
@@ -188,7 +190,8 @@ fn incremental_backup_fails_or_keeps_its_chain_at_each_request_of_a_full_one() {
 #[test]
 fn upload_of_a_killed_writer_is_aborted_after_a_day() {
     let lab = Lab { keep: Some(9), uses_parts: true, ..Lab::default() };
-    let (mut run, mut writer) = (Run::new(lab.clone(), String::new()), Writer::start(lab.clone()));
+    let mut run = Run::new(lab.clone(), String::new());
+    let mut writer = Writer::start(lab.clone());
     while lab.state().bucket.uploads.is_empty() {
         run.advance(&mut writer, 1);
     }
@@ -205,16 +208,19 @@ fn upload_of_a_killed_writer_is_aborted_after_a_day() {
 fn two_writers_with_kills_and_failing_requests_lose_no_reported_backup() {
     for seed in 1..=std::env::var("SHIMAI_S3_SEEDS").map_or(8, |it| it.parse().unwrap()) {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (keep, settings) = (random.u32(1..=3), ["", "max_attempts=1"][random.usize(..2)]);
+        let keep = random.u32(1..=3);
+        let settings = ["", "max_attempts=1"][random.usize(..2)];
         let lab = Lab { keep: Some(keep), uses_parts: random.bool(), settings, ..Lab::default() };
         lab.state().bucket.page_keys = random.bool().then(|| random.usize(2..6));
         let start = |random: &mut fastrand::Rng| {
             let keep = [None, Some(keep), Some(keep), Some(keep + 1)][random.usize(..4)];
             Writer::start(Lab { keep, is_full: random.u8(..5) == 0, ..lab.clone() })
         };
-        let (mut run, mut writers) =
-            (Run::new(lab.clone(), format!("seed {seed}")), [(); 2].map(|()| start(&mut random)));
-        let (mut turn, turn_length, fault_interval) = (0, random.usize(2..40), random.usize(60..400));
+        let mut run = Run::new(lab.clone(), format!("seed {seed}"));
+        let mut writers = [(); 2].map(|()| start(&mut random));
+        let mut turn = 0;
+        let turn_length = random.usize(2..40);
+        let fault_interval = random.usize(60..400);
         for _ in 0..350 {
             turn ^= usize::from(random.usize(..turn_length) == 0);
             let fault = match random.usize(..fault_interval) {

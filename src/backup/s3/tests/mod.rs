@@ -92,8 +92,8 @@ impl Lab {
     }
 
     fn client(&self, transport: Transport) -> Client {
-        let (mut profiles, common) =
-            (BTreeMap::new(), "aws_access_key_id=k\naws_secret_access_key=s\nendpoint_url=http://localhost");
+        let mut profiles = BTreeMap::new();
+        let common = "aws_access_key_id=k\naws_secret_access_key=s\nendpoint_url=http://localhost";
         parse_profiles(&[common, self.settings].join("\n"), &mut profiles).unwrap();
         let settings = Settings::resolve("vault", profiles, &|_| None).unwrap();
         let settings = Settings { first_pause: Duration::ZERO, always_uses_parts: self.uses_parts, ..settings };
@@ -142,8 +142,10 @@ impl Lab {
         let to = self.destination(directory, &identity, &report);
         let take = |is_full| {
             let known = self.state().checkpoints.clone();
-            let (next, checkpoint) = (NextBackup::plan(&to, &known, is_full)?, self.checkpoint());
-            let (version, since) = (checkpoint.0 as u8, next.since().map_or(0, |it| it.0 as u8));
+            let next = NextBackup::plan(&to, &known, is_full)?;
+            let checkpoint = self.checkpoint();
+            let version = checkpoint.0 as u8;
+            let since = next.since().map_or(0, |it| it.0 as u8);
             let written = next.write(checkpoint, &|_| Ok(Volume { version, since }))?;
             self.state().reported.push((written.id, version));
             self.state().kinds.push(if since == 0 { 'F' } else { 'i' });
@@ -172,7 +174,8 @@ impl Lab {
 
     /// Restores a backup, compares its data, and returns its version.
     fn restore(&self, id: Option<BackupId>) -> Result<u8> {
-        let (mut backup, mut found) = (self.open(id)?, [0; 3]);
+        let mut backup = self.open(id)?;
+        let mut found = [0; 3];
         backup.volumes[0].scan(&mut |piece| {
             if let Piece::Data(at, data) = piece {
                 found[(at / CLUSTER_BYTES) as usize] = data[0];

@@ -12,9 +12,10 @@ impl Lab {
         if self.state().checkpoints.is_empty() {
             self.state().checkpoints = (0..9).map(|it| checkpoint(&it.to_string(), day + it, true)).collect();
         }
-        let (known, directory) = (self.state().checkpoints.clone(), self.directory(transport));
-        let (own, mut identity) =
-            (known[usize::from(version)], DataIdentity { volume_id: Some(1), ..DataIdentity::default() });
+        let known = self.state().checkpoints.clone();
+        let directory = self.directory(transport);
+        let own = known[usize::from(version)];
+        let mut identity = DataIdentity { volume_id: Some(1), ..DataIdentity::default() };
         identity.snapshots.insert(version.to_string(), own.0);
         identity.description.snapshot = Some(version.to_string());
         let to = self.destination(&directory, &identity, &drop);
@@ -50,7 +51,8 @@ impl Lab {
 
     /// A transport that calls `allows` with the number of each request first, and fails if that returns false.
     fn intercepted(&self, allows: impl Fn(&Self, usize) -> bool + Send + Sync + 'static) -> Transport {
-        let (lab, count) = (self.clone(), AtomicUsize::new(0));
+        let lab = self.clone();
+        let count = AtomicUsize::new(0);
         Box::new(move |request| match allows(&lab, count.fetch_add(1, Ordering::Relaxed)) {
             true => Ok(lab.state().bucket.serve(&request)),
             false => Err(io::ErrorKind::ConnectionReset.into()),

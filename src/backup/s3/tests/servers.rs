@@ -65,8 +65,10 @@ impl Source for Sparse {
 
 #[test]
 fn restore_downloads_no_more_than_the_bucket_has() {
-    let (lab, identity) = (Lab::default(), DataIdentity::default());
-    let (directory, checkpoints) = (lab.directory(lab.transport()), [(); 2].map(|()| lab.checkpoint()));
+    let lab = Lab::default();
+    let identity = DataIdentity::default();
+    let directory = lab.directory(lab.transport());
+    let checkpoints = [(); 2].map(|()| lab.checkpoint());
     for checkpoint in checkpoints {
         let to = lab.destination(&directory, &identity, &drop);
         NextBackup::plan(&to, &checkpoints, false).unwrap().write(checkpoint, &|_| Ok(Sparse)).unwrap();
@@ -149,7 +151,8 @@ fn token_that_expires_at_any_request_is_renewed() {
 
 #[test]
 fn chain_without_tags_continues_is_marked_and_expires() {
-    let (lab, temporary) = (Lab { keep: Some(3), ..Lab::default() }, tempfile::tempdir().unwrap());
+    let lab = Lab { keep: Some(3), ..Lab::default() };
+    let temporary = tempfile::tempdir().unwrap();
     for path in ["000001/volume-0.qcow2", "000002/volume-0.qcow2"] {
         lab.back_up_to(&BackupDirectory::open(Location::Directory(temporary.path().into())).unwrap()).unwrap();
         lab.state().bucket.put(
@@ -186,7 +189,8 @@ fn trial_fails_exactly_if_a_backup_would() {
 #[test]
 fn trial_refuses_checks_of_an_archive_class() {
     for (settings, is_accepted) in [("", true), ("storage_class=GLACIER", false)] {
-        let (lab, job) = (Lab { settings, ..Lab::default() }, Job { has_checks: true, ..Job::default() });
+        let lab = Lab { settings, ..Lab::default() };
+        let job = Job { has_checks: true, ..Job::default() };
         assert_eq!(super::super::trial::run(lab.client(lab.transport()), "data/", &job).is_ok(), is_accepted);
     }
 }
@@ -199,7 +203,8 @@ fn check_passes_if_keep_replaces_the_chain_at_any_request() {
     check_resource(&before.directory(before.transport())).unwrap();
     let requests = std::mem::take(&mut before.state().bucket.requests);
     for at in 0..requests {
-        let (old, new) = (before.fork(), after.clone());
+        let old = before.fork();
+        let new = after.clone();
         let transport: Transport = Box::new(move |request| {
             let server = if old.state().bucket.requests < at { &old } else { &new };
             Ok(server.state().bucket.serve(&request))

@@ -77,7 +77,8 @@ fn run_demo(
     create_cluster(cluster, timeline)?;
     create_volume(cluster, timeline)?;
     configure_services(cluster, timeline, flaw)?;
-    let (admin, clients) = (AdminClient(cluster.members()), cluster.clients()?);
+    let admin = AdminClient(cluster.members());
+    let clients = cluster.clients()?;
     let (topology, scenarios) = retry_until_ok("all services are running, and all copies are in sync", || {
         let prepared = drill::prepare(&admin, &*cluster, None, shared_options)?;
         drill::check(&admin, &prepared.0).map(|()| prepared)
@@ -141,7 +142,8 @@ fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Resul
             &mut drop,
         )
     };
-    let ([alice, ..], nodes) = (NODES, cluster.data_nodes.join(" "));
+    let [alice, ..] = NODES;
+    let nodes = cluster.data_nodes.join(" ");
     retry_until_ok("all nodes are online", || {
         let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
         if status.contains(&["Online: [", &nodes, "]"].join(" ")) { Ok(()) } else { bail!(status) }
@@ -150,7 +152,8 @@ fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Resul
     (volume.name, volume.copies) = (RESOURCE.into(), Some(cluster.data_nodes.len()));
     volume.options = VOLUME_OPTIONS.map(|(name, value)| (name.into(), value.into())).into();
     run(Action::CreateVolume(volume))?;
-    let (hosts, peers) = (cluster.data_nodes.join(", "), cluster.data_nodes[1..].join(", "));
+    let hosts = cluster.data_nodes.join(", ");
+    let peers = cluster.data_nodes[1..].join(", ");
     timeline.success("volume", &format!("`shimai volume create` has made {RESOURCE}, with copies on {hosts}"));
     if !cluster.is_primary(0)? {
         let clone = format!("{RESOURCE}-clone");

@@ -68,7 +68,9 @@ impl DemoCluster {
                 NetworkMode::Loopback([127, a.clamp(1, 254), b], format!("{error:#}"))
             }
         };
-        let (paused, without_disk, web_server_locks) = (None, None, Vec::new());
+        let paused = None;
+        let without_disk = None;
+        let web_server_locks = Vec::new();
         let data_nodes = &NODES[..NODES.len() - usize::from(has_arbiter)];
         let mut cluster =
             Self { data_nodes, directory: dir, network_mode, cleanup, paused, without_disk, web_server_locks };
@@ -82,8 +84,8 @@ impl DemoCluster {
             node.create_run_dir()?;
             if index < self.data_nodes.len() {
                 self.cleanup.lock().run_dirs.push(node.run_dir());
-                let (listen, lock_file) =
-                    (node.run_dir().join(page::LISTEN_FILE), node.run_dir().join(page::LOCK_FILE));
+                let listen = node.run_dir().join(page::LISTEN_FILE);
+                let lock_file = node.run_dir().join(page::LOCK_FILE);
                 fs::write(listen, self.page_address(index))?;
                 self.web_server_locks.push(Lock::on_file(&lock_file, Duration::ZERO)?);
             }

@@ -210,7 +210,8 @@ fn compare(before: &PlannedState<'_>, after: &PlannedState<'_>, options: &Review
 
 /// The volumes on which a change can have an effect. That is all of them if it concerns the nodes or the configuration.
 fn affected_volumes<'a>(before: &'a ClusterState, after: &'a ClusterState) -> BTreeSet<&'a str> {
-    let (old, new) = (&before.catalog, &after.catalog);
+    let old = &before.catalog;
+    let new = &after.catalog;
     let concerns_all = after.revision() != before.revision()
         || after.leaving != before.leaving
         || new.members != old.members

@@ -23,9 +23,12 @@ fn change(state: &mut ClusterState, now: u64, change: impl FnOnce(&mut Edit<'_>)
 
 /// A volume `data` that is Primary on `a` and in sync on `b`, with each job due every 100 seconds.
 fn cluster(jobs: &[JobKind]) -> ClusterState {
-    let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
+    let mut state = ClusterState::default();
+    let incarnation = Incarnation { counter: 1, random: 1 };
     for (number, node) in (1..).zip(["a", "b", "c"]) {
-        let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+        let kind = MemberKind::Node;
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member = Member { number, kind, addresses, fingerprint, incarnation: Some(incarnation) };
         state.members.insert(node.into(), member);
         state.status.nodes.entry(node.into()).or_default().is_member = true;
@@ -38,7 +41,8 @@ fn cluster(jobs: &[JobKind]) -> ClusterState {
             edit.volume("data").unwrap().schedules.insert(*job, schedule);
         }
     });
-    let (grantee, after) = (Grantee { node: "a".into(), incarnation }, state.grants.record("data").unwrap().epoch);
+    let grantee = Grantee { node: "a".into(), incarnation };
+    let after = state.grants.record("data").unwrap().epoch;
     let entry =
         GrantEntry::Grant { grantee, after, generations: BTreeMap::from([(0, 0x200)]), expiry_checked_by: None };
     state.apply(LeaderId::default(), &Entry::Grant { resource: "data".into(), entry }).unwrap();
@@ -113,7 +117,8 @@ fn jobs_wait_for_operations_and_for_a_peer_but_not_for_a_backup() {
 #[test]
 fn start_recorded_by_a_wrong_clock_does_not_suspend_the_schedule() {
     let due = |last| {
-        let (created, last_start) = (Timestamp(CREATED), Some(Timestamp(last)));
+        let created = Timestamp(CREATED);
+        let last_start = Some(Timestamp(last));
         due_time(&Schedule { every_seconds: 100, created, last_start, ..Schedule::default() }, Timestamp(1205)).0
     };
     assert_eq!([due(1200), due(1210), due(900_000), due(950)], [1300, 1300, 1205, 1000]);
@@ -137,7 +142,8 @@ fn set(
     name: &str,
     fill: impl FnOnce(&mut ScheduleSettings),
 ) -> Result<Schedule, Error> {
-    let (mut settings, mut result) = (ScheduleSettings::default(), None);
+    let mut settings = ScheduleSettings::default();
+    let mut result = None;
     fill(&mut settings);
     change(state, CREATED, |edit| {
         result = Some(change_schedule(edit, "data", &ScheduleId::new(job, Some(name)), &settings))
@@ -168,7 +174,8 @@ fn runs_keep_their_time_of_day_after_a_late_start() {
     for (every, last, expected) in
         [(24, None, 26), (24, Some(31), 50), (6, None, 8), (168, None, 26), (168, Some(99), 194)]
     {
-        let (created, last_start) = (Timestamp(5 * HOUR), last.map(|hours: u64| Timestamp(hours * HOUR)));
+        let created = Timestamp(5 * HOUR);
+        let last_start = last.map(|hours: u64| Timestamp(hours * HOUR));
         let schedule = Schedule {
             every_seconds: every * HOUR,
             at_seconds: Some(7200),
@@ -182,7 +189,8 @@ fn runs_keep_their_time_of_day_after_a_late_start() {
 
 #[test]
 fn snapshot_schedules_that_are_due_together_run_in_turn() {
-    let (mut state, daily) = (cluster(&[JobKind::Snapshot]), ScheduleId::new(JobKind::Snapshot, Some("daily")));
+    let mut state = cluster(&[JobKind::Snapshot]);
+    let daily = ScheduleId::new(JobKind::Snapshot, Some("daily"));
     set(&mut state, JobKind::Snapshot, "daily", |it| it.every_seconds = Some(100)).unwrap();
     claim_on_all(&mut state, 1100);
     assert_eq!(next(&state, "b", 1100), None);
@@ -226,7 +234,9 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
     let end_snapshot_run = |state: &mut ClusterState, id: u64| {
         change(state, 1100, |edit| {
             let parts = [("a".into(), SnapshotPart { is_ready: true, ..SnapshotPart::default() })].into();
-            let (volume, name, state) = (edit.volume("data").unwrap(), format!("s{id}"), SnapshotState::Taken);
+            let volume = edit.volume("data").unwrap();
+            let name = format!("s{id}");
+            let state = SnapshotState::Taken;
             volume.copies.insert("a".into(), VolumeCopy::default());
             volume.snapshots.insert(
                 name.clone(),
@@ -294,7 +304,8 @@ fn overrunning_snapshot_schedule_yields_to_a_group_that_has_waited_longer() {
     });
     assert_eq!(next(&state, "b", 1250), Some((1200, JobKind::Snapshot)));
     change(&mut state, 1250, |edit| {
-        let (created, with) = (Timestamp(CREATED), vec!["data".into()]);
+        let created = Timestamp(CREATED);
+        let with = vec!["data".into()];
         let group = Schedule { every_seconds: 100, created, with, ..Schedule::default() };
         edit.catalog.volumes.entry("log".into()).or_default().schedules.insert(JobKind::Snapshot, group);
     });
@@ -322,7 +333,8 @@ fn retention_is_shortened_by_a_lower_keep_and_by_any_new_time() {
 #[test]
 fn check_is_due_at_its_interval_until_it_passes() {
     use crate::catalog::{is_check_due, record_check};
-    let (mut state, id) = (cluster(&[JobKind::Backup]), JobKind::Backup.into());
+    let mut state = cluster(&[JobKind::Backup]);
+    let id = JobKind::Backup.into();
     let settings =
         ScheduleSettings { directory: Some("/b".into()), check_every_seconds: Some(200), ..Default::default() };
     change(&mut state, CREATED, |edit| drop(change_schedule(edit, "data", &id, &settings).unwrap()));

@@ -13,7 +13,8 @@ fn disk() -> Disk {
 
 fn snapshot(at: u64, sequence: u64, is_scheduled: bool) -> Snapshot {
     let parts = [("a".to_owned(), SnapshotPart { disk: disk(), is_ready: true, ..SnapshotPart::default() })].into();
-    let (at, state) = (Timestamp(at), SnapshotState::Taken);
+    let at = Timestamp(at);
+    let state = SnapshotState::Taken;
     Snapshot { at, sequence, state, is_scheduled, parts, size: 100 * MIB, ..Snapshot::default() }
 }
 

@@ -11,10 +11,13 @@ const NODES: [&str; 2] = ["alpha", "bravo"];
 
 /// Returns a state in which alpha serves `data` and `log`.
 fn served_volume() -> ClusterState {
-    let (mut state, incarnation) = (ClusterState::default(), Incarnation::default());
+    let mut state = ClusterState::default();
+    let incarnation = Incarnation::default();
     let mut volume = Volume { size: 1 << 20, pool: "default".into(), ..Volume::default() };
     for (node, number) in NODES.into_iter().zip(1..) {
-        let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+        let kind = MemberKind::Node;
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         state
             .members
             .insert(node.into(), Member { number, kind, addresses, fingerprint, incarnation: Some(incarnation) });
@@ -25,8 +28,8 @@ fn served_volume() -> ClusterState {
         state.catalog_mut().volumes.insert(name.into(), volume.clone());
         let seed = GrantChange::Seed { nodes: NODES.map(str::to_owned).into(), generation: 0x100 };
         state.grants.change(name, &seed, |_| Some(incarnation));
-        let (grantee, after) =
-            (Grantee { node: "alpha".into(), incarnation }, state.grants.record(name).unwrap().epoch);
+        let grantee = Grantee { node: "alpha".into(), incarnation };
+        let after = state.grants.record(name).unwrap().epoch;
         let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), expiry_checked_by: None };
         state.grants.apply(LeaderId::default(), name, &grant, state.level, |_| Some(incarnation)).unwrap();
     }
@@ -165,7 +168,8 @@ fn refused_request_changes_nothing() {
     let mut state = served_volume();
     check(state.clone(), "data", "7", "starting with a letter");
     check(state.clone(), "date", "one", "did you mean data");
-    let (mut offline, mut full) = (state.clone(), state.clone());
+    let mut offline = state.clone();
+    let mut full = state.clone();
     set_offline(&mut offline, "alpha");
     check(offline, "data", "one", "needs a Primary");
     let taken = Snapshot { state: SnapshotState::Taken, ..Snapshot::default() };

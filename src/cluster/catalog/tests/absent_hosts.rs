@@ -43,7 +43,8 @@ impl Cluster {
 #[test]
 fn create_needs_its_minimum_and_keeps_it_until_the_late_copy_is_filled() {
     let mut cluster = Cluster::new();
-    let (three, blank) = (NewVolume { copies: Some(3), ..request("data") }, Origin::Blank { size: MIB });
+    let three = NewVolume { copies: Some(3), ..request("data") };
+    let blank = Origin::Blank { size: MIB };
     cluster.lose("b");
     cluster.lose("c");
     assert_refused(cluster.plan(&three, blank), "b is offline\nc is offline");

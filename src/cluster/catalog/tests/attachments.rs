@@ -31,11 +31,15 @@ impl Cluster {
 
     pub(super) fn report_success(&mut self, node: &str, operation: &str) {
         self.edits += 1;
-        let (call, operation, interval) = (self.edits.cast_signed(), operation.into(), Duration::ZERO);
+        let call = self.edits.cast_signed();
+        let operation = operation.into();
+        let interval = Duration::ZERO;
         let (at, told, peer, joins, ticket, reason, took) = Default::default();
         let record =
             OperationRecord { call, operation, interval, is_answered: true, code: 0, expected: 0, at, told, peer };
-        let (incarnation, node, service) = (self.grantee(node).incarnation, node.into(), "data".into());
+        let incarnation = self.grantee(node).incarnation;
+        let node = node.into();
+        let service = "data".into();
         let report = Report::Operation { node, service, incarnation, joins, ticket, record, reason, took };
         assert!(self.apply(&Entry::Report(report)));
     }
@@ -251,7 +255,8 @@ fn failed_device_stays_recorded_until_its_node_detaches_or_has_a_new_one() {
         cluster.edit(|edit, _| plan_detach(edit, "data", only, false)).unwrap();
         assert_eq!(cluster.volume("data").lost_attachments.len(), left, "{only:?}");
     }
-    let (next, epoch) = (cluster.attach("a", None).unwrap(), attachable_epoch(&cluster.state, "data").unwrap());
+    let next = cluster.attach("a", None).unwrap();
+    let epoch = attachable_epoch(&cluster.state, "data").unwrap();
     assert_eq!(cluster.volume("data").lost_attachments["a"].attachment.id, id);
     cluster.commit_edit(|edit| record_device(edit, "data", next, epoch, "/dev/shimai/data"));
     assert!(cluster.volume("data").lost_attachments.is_empty());

@@ -86,7 +86,8 @@ impl Cluster {
     /// The hosts and the minimum of the serving site. The catalog, the record and the cluster resource must agree.
     #[track_caller]
     pub(super) fn hosts_and_minimum(&self) -> (String, usize) {
-        let (set, volume) = (copy_set(&self.state, "data").unwrap(), self.volume("data"));
+        let set = copy_set(&self.state, "data").unwrap();
+        let volume = self.volume("data");
         assert!(set.copies().map(|(node, _)| node).eq(volume.copies.keys()));
         assert_eq!(set.hosts.len(), volume.hosts().count());
         assert_eq!(self.state.configuration().unwrap().services[0].meta.clone_max, Some(set.hosts.len()));

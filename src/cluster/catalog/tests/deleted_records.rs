@@ -21,7 +21,9 @@ impl Cluster {
 
 #[test]
 fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
-    let (mut cluster, mut seen, mut version) = (Cluster::new(), BTreeMap::new(), 0);
+    let mut cluster = Cluster::new();
+    let mut seen = BTreeMap::new();
+    let mut version = 0;
     let mut check = |state: &ClusterState, name: &'static str| {
         let record = state.grants.record(name).unwrap();
         let before = seen.insert(name, (record.epoch, record.version)).unwrap_or_default();
@@ -35,7 +37,10 @@ fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
         assert_eq!(cluster.state.grants.records().count(), 0);
     }
     // The name now belongs to a resource of the `.res` files.
-    let (grantee, lost, found, generations) = (cluster.grantee("a"), BTreeSet::new(), [(0, 4)].into(), [(0, 8)].into());
+    let grantee = cluster.grantee("a");
+    let lost = BTreeSet::new();
+    let found = [(0, 4)].into();
+    let generations = [(0, 8)].into();
     let entry = GrantEntry::Force { grantee, lost, version: 0, found, generations, expiry_checked_by: None };
     assert!(cluster.apply(&Entry::Grant { resource: "two".into(), entry }));
     check(&cluster.state, "two");
@@ -43,7 +48,8 @@ fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
 
 #[test]
 fn removal_ends_the_tenure_of_a_node_that_has_missed_the_delete() {
-    let (mut cluster, mut actions) = (Cluster::new(), Vec::new());
+    let mut cluster = Cluster::new();
+    let mut actions = Vec::new();
     let mut holder = Holder::new("a".into(), cluster.grantee("a").incarnation, Settings::default());
     cluster.serve_new("one");
     holder.handle(Instant::default(), &cluster.state, Event::Tick, &mut actions);

@@ -124,7 +124,8 @@ fn unexport(cluster: &mut Cluster) {
 
 #[test]
 fn client_is_known_until_it_is_forgotten() {
-    let (mut cluster, known) = (exporting_cluster(), NewExport { fingerprint: None, ..writer("one") });
+    let mut cluster = exporting_cluster();
+    let known = NewExport { fingerprint: None, ..writer("one") };
     let forget = |cluster: &mut Cluster| cluster.edit(|edit, _| forget_client(edit, "one")).map_err(|it| it.kind);
     unexport(&mut cluster);
     assert_eq!(export(&mut cluster, &known), Ok(true));
@@ -136,7 +137,8 @@ fn client_is_known_until_it_is_forgotten() {
 
 /// Connects a writer of `client` from the host with this last address byte.
 fn connect(cluster: &mut Cluster, client: &str, id: u64, host: u8, serial: u64) -> Result<bool, SessionRefusal> {
-    let (from, server) = (([192, 0, 2, host], 40_000).into(), ([192, 0, 2, 9], EXPORT_PORT).into());
+    let from = ([192, 0, 2, host], 40_000).into();
+    let server = ([192, 0, 2, 9], EXPORT_PORT).into();
     let record = ExportSession { id, client: from, server, name: None, is_writer: true };
     let new = NewSession { fingerprint: format!("of {client}"), serial, record };
     cluster.edit(|edit, _| Ok(begin_session("data", edit.volume("data")?, &new, &[]))).unwrap()
@@ -164,7 +166,8 @@ fn lost_writer_keeps_other_hosts_out_until_it_writes_again_and_disconnects() {
 fn lost_readers_of_one_host_stay_recorded_until_the_export_needs_their_room() {
     let mut volume = exporting_cluster().volume("data").clone();
     let mut begin = |id: u64, is_writer: bool, open: &[u64]| {
-        let (client, server) = (([192, 0, 2, 1], 40_000).into(), ([192, 0, 2, 9], EXPORT_PORT).into());
+        let client = ([192, 0, 2, 1], 40_000).into();
+        let server = ([192, 0, 2, 9], EXPORT_PORT).into();
         let record = ExportSession { id, client, server, name: None, is_writer };
         let new = NewSession { fingerprint: "of one".into(), serial: 0, record };
         assert_eq!(begin_session("data", &mut volume, &new, open), Ok(is_writer));
@@ -264,7 +267,8 @@ fn virtual_ip_cannot_be_stopped_while_a_client_reaches_another_volume_by_it() {
         let stops = ["resource disable data-clone", "resource disable data-ip", too_many];
         assert_eq!(stops.map(|command| cluster.accepts_command(command)), [true; 3]);
 
-        let (client, server) = (([192, 0, 2, 1], 40_000).into(), ([192, 0, 2, 9], EXPORT_PORT).into());
+        let client = ([192, 0, 2, 1], 40_000).into();
+        let server = ([192, 0, 2, 9], EXPORT_PORT).into();
         let record = ExportSession { id: 1, client, server, name: None, is_writer: true };
         let new = NewSession { fingerprint: "of one".into(), serial: 0, record };
         cluster.edit(|edit, _| Ok(begin_session("log", edit.volume("log")?, &new, &[]))).unwrap().unwrap();

@@ -117,8 +117,8 @@ fn gate_refuses_another_node_and_an_incoming_attachment_that_claims_to_write() {
     cluster.forward("c", Purpose::Writer).unwrap();
     let id = cluster.forward("d", Purpose::Incoming).unwrap();
     let admits = |server, from, may_write| {
-        let (own, request) =
-            ((server, cluster.grantee(server).incarnation), OpenRequest { may_write, ..cluster.open_request(id) });
+        let own = (server, cluster.grantee(server).incarnation);
+        let request = OpenRequest { may_write, ..cluster.open_request(id) };
         Gate::default().admit(&cluster.state, own, from, request).is_some()
     };
     assert!(admits("a", "d", false));

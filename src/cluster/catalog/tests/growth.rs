@@ -12,8 +12,8 @@ use shimai_model::time::Instant;
 
 /// The entries that create a volume in `cluster`, each followed by a repetition that is refused, and by a report.
 fn creation(cluster: &mut Cluster, name: &str) -> Vec<Entry> {
-    let (request, origin) =
-        (NewVolume { nodes: vec!["a".into(), "b".into()], ..request(name) }, Origin::Blank { size: MIB });
+    let request = NewVolume { nodes: vec!["a".into(), "b".into()], ..request(name) };
+    let origin = Origin::Blank { size: MIB };
     let mut entries = Vec::new();
     for builder in [None, Some("a"), Some("b"), Some("a"), Some("b")] {
         let proposal = cluster.propose(|edit, offers| {
@@ -37,10 +37,14 @@ fn creation(cluster: &mut Cluster, name: &str) -> Vec<Entry> {
 #[test]
 fn published_states_are_exact_and_are_not_copied_while_readers_lag() {
     let mut cluster = with_volumes(2);
-    let (mut expected, mut published) = (cluster.state.clone(), Arc::new(cluster.state.clone()));
-    let (mut writer, mut held) = (StateWriter::default(), VecDeque::new());
+    let mut expected = cluster.state.clone();
+    let mut published = Arc::new(cluster.state.clone());
+    let mut writer = StateWriter::default();
+    let mut held = VecDeque::new();
     let mut cursors = [ChangeCursor::default(), ChangeCursor::default()];
-    let (_held_for_ever, mut copies, mut catalogs) = (Arc::clone(&published), 0, BTreeSet::new());
+    let _held_for_ever = Arc::clone(&published);
+    let mut copies = 0;
+    let mut catalogs = BTreeSet::new();
     for (index, entry) in (0..18).flat_map(|number| creation(&mut cluster, &format!("new{number}"))).enumerate() {
         held.push_front(Arc::clone(&published));
         held.truncate(if index % 100 < 20 { 3 } else { 0 });
@@ -81,7 +85,8 @@ fn run_duties(reconciler: &mut Reconciler, state: &ClusterState, has_quorum: boo
 fn create_costs_the_reconciler_the_same_among_ten_and_a_thousand_volumes() {
     for count in [10, VOLUMES_MAX - 1] {
         let mut cluster = with_volumes(count);
-        let (mut reconciler, mut runs) = (settled_reconciler(&cluster.state), 0);
+        let mut reconciler = settled_reconciler(&cluster.state);
+        let mut runs = 0;
         for entry in creation(&mut cluster.clone(), "new") {
             cluster.apply(&entry);
             runs += run_duties(&mut reconciler, &cluster.state, true).len();

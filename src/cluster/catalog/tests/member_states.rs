@@ -177,7 +177,8 @@ fn copy_that_cannot_start_is_rebuilt_once_it_has_left_the_in_sync_set() {
     let mut cluster = Cluster::with_copies(3);
     let delay = |it: &Cluster| rebuild_delay(&it.state, ("data", it.volume("data")), "c", Timestamp(0));
     cluster.commit_edit(|edit| edit.volume("data").unwrap().rebuild_after_seconds = Some(60));
-    let (service, operation) = ("data".into(), "start".into());
+    let service = "data".into();
+    let operation = "start".into();
     let failure = FailureCount { service, operation, interval: Duration::ZERO, count: Score::ALWAYS, last: None };
     cluster.state.status.nodes.get_mut("c").unwrap().failures.push(failure);
     assert_eq!(delay(&cluster), None);

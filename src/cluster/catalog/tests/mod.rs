@@ -99,7 +99,9 @@ impl Cluster {
 
     /// Adds a node, or replaces it with a new machine.
     fn admit(&mut self, node: &str) {
-        let (number, addresses, fingerprint) = (self.state.last_number + 1, Vec::new(), String::new());
+        let number = self.state.last_number + 1;
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member = Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
         assert!(self.apply(&Entry::Admit { node: node.into(), member }));
         self.start(node);

@@ -50,7 +50,8 @@ impl Model {
         let choices = if self.changes_hosts { 22 } else { 10 };
         let old = if self.changes_hosts { NODES[self.below(3)] } else { node };
         let new = NewCopy { node: node.into(), ..NewCopy::default() };
-        let (choice, other) = (self.below(choices), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
+        let choice = self.below(choices);
+        let other = if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] };
         let copies = self.has_outages.then(|| 1 + self.below(4).div_ceil(2));
         let request = NewVolume { copies, ..request(name) };
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match choice {
@@ -158,7 +159,8 @@ impl Model {
             self.views.insert(node, Arc::new(self.cluster.state.clone()));
         }
         let Some(step) = due_steps(&self.views[node], node, name).into_iter().next() else { return };
-        let (fate, mut result) = (if is_calm { 2 } else { self.below(25) }, success(&self.views[node], name, &step));
+        let fate = if is_calm { 2 } else { self.below(25) };
+        let mut result = success(&self.views[node], name, &step);
         match &step {
             Step::RemoveDisk { disk } if self.running.get(&(node, name)) == Some(&disk.id) => return,
             Step::RemoveDisk { disk } => _ = self.disks.remove(&(node.to_owned(), disk.id)),
@@ -263,7 +265,8 @@ impl Model {
     }
 
     fn random_event(&mut self) {
-        let (node, name) = (NODES[self.below(3)], VOLUMES[self.below(2)]);
+        let node = NODES[self.below(3)];
+        let name = VOLUMES[self.below(2)];
         let is_up = is_online(&self.cluster.state, node);
         match self.below(100) {
             0 if is_up => {

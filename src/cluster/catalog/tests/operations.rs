@@ -165,7 +165,9 @@ fn rollback_saves_one_disk_after_a_replica_has_failed() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     cluster.add_snapshot("data", "s", &["b"]);
     cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
-    let (service, operation, interval) = ("data".into(), "demote".into(), std::time::Duration::ZERO);
+    let service = "data".into();
+    let operation = "demote".into();
+    let interval = std::time::Duration::ZERO;
     let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
     cluster.state.status.nodes.get_mut("a").unwrap().failures.push(failure);
     cluster.settle("data");
@@ -188,10 +190,8 @@ fn pool_that_was_not_measured_is_not_reported_as_full() {
 fn clone_goes_where_the_snapshot_is_and_is_never_formatted() {
     let mut cluster = Cluster::with_volume(mounted());
     cluster.add_snapshot("data", "s", &["b"]);
-    let (clone, origin) = (
-        NewVolume { mount: Some("/mnt".into()), ..request("copy") },
-        Origin::Snapshot { volume: "data", snapshot: "s" },
-    );
+    let clone = NewVolume { mount: Some("/mnt".into()), ..request("copy") };
+    let origin = Origin::Snapshot { volume: "data", snapshot: "s" };
     let mut degraded = cluster.clone();
     degraded.lose("b");
     assert_refused(degraded.plan(&clone, origin), "no node that has the snapshot is online");

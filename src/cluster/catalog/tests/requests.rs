@@ -12,7 +12,8 @@ fn submission(key: Option<&str>, target: Target) -> Submission {
 
 /// Plans the creation of `data` with the key `new`, and returns the id of its record.
 fn create(edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<u64, Error> {
-    let (request, origin) = (request("data"), Origin::Blank { size: MIB });
+    let request = request("data");
+    let origin = Origin::Blank { size: MIB };
     let planned = submission(Some("new"), Target::NewVolume).plan(edit, &Goal::Committed, |edit| {
         let volume = check_new_volume(edit, &request, origin)?;
         plan_create(edit, &request, origin, volume, offers)
@@ -223,7 +224,8 @@ fn committed_grow_is_not_cancelled_and_says_what_it_waits_for() {
 
 #[test]
 fn request_for_a_diskless_host_runs_until_that_host_has_started() {
-    let (mut cluster, host) = (Cluster::served_by_a(3), NewCopy { is_diskless: true, ..copies::on("d") });
+    let mut cluster = Cluster::served_by_a(3);
+    let host = NewCopy { is_diskless: true, ..copies::on("d") };
     let id = submit(&mut cluster, &Goal::HostReady { replaces: None }, "d", |edit, offers| {
         plan_add_copy(edit, "data", &host, offers)
     });

@@ -46,8 +46,8 @@ fn last_volume_fits_every_limit_and_the_next_is_refused() {
 #[test]
 fn cluster_with_learners_probes_a_volume_only_on_its_hosts_and_where_it_may_be_left() {
     let nodes = |cluster: &Cluster| {
-        let (configuration, status) =
-            (effective::configuration(&cluster.state), effective::status(&cluster.state, true));
+        let configuration = effective::configuration(&cluster.state);
+        let status = effective::status(&cluster.state, true);
         let actions = schedule(&configuration, &status, Timestamp(0)).actions;
         [Task::Probe, Task::Start].map(|task| {
             let has_task = |node: &&str| actions.iter().any(|it| it.task == task && it.node == *node);
@@ -58,7 +58,8 @@ fn cluster_with_learners_probes_a_volume_only_on_its_hosts_and_where_it_may_be_l
     assert_eq!(nodes(&cluster), ["abc", "bc"]);
     VotingChange::Limit(Some(3)).apply(&mut cluster.state);
     assert_eq!(nodes(&cluster), ["bc", "bc"]);
-    let (name, value) = (bans::STRAY_ATTRIBUTE.into(), Some("true".into()));
+    let name = bans::STRAY_ATTRIBUTE.into();
+    let value = Some("true".into());
     cluster.apply(&Entry::Report(Report::Attribute { node: "a".into(), name, value }));
     assert_eq!(nodes(&cluster), ["abc", "bc"]);
 }

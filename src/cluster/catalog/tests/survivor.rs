@@ -7,7 +7,8 @@ use crate::state::MembershipEpoch;
 fn rebuild(cluster: &mut Cluster, node: &str) -> SurvivingCopy {
     let disk = SurvivingDisk { generation: 0x500, size: 8 * MIB, is_consistent: true, is_up_to_date: true };
     let disks = cluster.volume("data").copies.get(node).map(|copy| (copy.disk.path.clone(), disk));
-    let (survivor, state) = (Survivor { node: node.into(), disks: disks.into_iter().collect() }, cluster.state.clone());
+    let survivor = Survivor { node: node.into(), disks: disks.into_iter().collect() };
+    let state = cluster.state.clone();
     let epoch = MembershipEpoch { number: state.membership_epoch.number + 1, random: 7 };
     let entries = survivor.entries(&state, state.members[node].clone(), epoch, Timestamp(2));
     assert!(entries.unwrap().iter().all(|entry| cluster.apply(entry)));
@@ -104,8 +105,8 @@ fn larger_disk_grows_a_rebuilt_volume_or_is_set_aside_after_a_force() {
             cluster.force_grant("a");
         }
         join_b(&mut cluster, Some(disk.clone()), Vec::new());
-        let (volume, is_listed) =
-            (cluster.volume("data"), cluster.state.catalog.disks().any(|(_, it)| it.id == disk.id));
+        let volume = cluster.volume("data");
+        let is_listed = cluster.state.catalog.disks().any(|(_, it)| it.id == disk.id);
         assert_eq!((volume.size, is_listed), if is_forced { (8 * MIB, false) } else { (16 * MIB, true) });
         assert_eq!((volume.is_unprepared("a"), volume.failure.is_some()), (!is_forced, is_forced));
     }

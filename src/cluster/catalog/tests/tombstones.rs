@@ -33,7 +33,8 @@ fn replaced_disk_stays_until_its_successor_is_filled_and_after_a_force() {
     for copies in [2, 3] {
         let (mut cluster, old) = with_replaced_disk(copies);
         assert!(is_removal_deferred(&cluster.state, &old));
-        let (mut forced, replica) = (cluster.clone(), cluster.grantee("b"));
+        let mut forced = cluster.clone();
+        let replica = cluster.grantee("b");
         cluster.as_holder("data", |claim| GrantEntry::AddInSync { claim, replica });
         assert!(!is_removal_deferred(&cluster.state, &old) && !was_forced(&cluster, &old));
         forced.force_grant("b");
@@ -157,7 +158,8 @@ fn removed_copy_goes_only_when_another_was_read_without_damage() {
         (false, None, ("ba", Err(Objection::Unread))),
         (true, None, ("", Err(Objection::Damaged))),
     ] {
-        let (mut found, mut asked) = (RemovalFindings::default(), String::new());
+        let mut found = RemovalFindings::default();
+        let mut asked = String::new();
         let proof = loop {
             match found.next_check(&cluster.state, "c", &old) {
                 RemovalCheck::Exists => found.exists = Some(true),

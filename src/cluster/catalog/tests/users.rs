@@ -42,7 +42,9 @@ fn assert_undone(cluster: &mut Cluster, reason: &str) {
 #[test]
 fn failed_stop_undoes_a_delete_or_rollback_and_refuses_the_next() {
     for mut cluster in planned(false) {
-        let (service, operation, interval) = ("data".into(), "stop".into(), core::time::Duration::ZERO);
+        let service = "data".into();
+        let operation = "stop".into();
+        let interval = core::time::Duration::ZERO;
         let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
         cluster.state.status.nodes.get_mut("a").unwrap().failures.push(failure);
         assert_undone(&mut cluster, "the stop of data failed on a");
@@ -101,7 +103,9 @@ fn stored_fields_about_users_keep_their_names() {
 #[test]
 fn failed_stop_on_the_primary_undoes_a_change_of_the_copies_that_waits_for_it() {
     let fail_stop = |cluster: &mut Cluster, node: &str| {
-        let (service, operation, interval) = ("data".into(), "stop".into(), core::time::Duration::ZERO);
+        let service = "data".into();
+        let operation = "stop".into();
+        let interval = core::time::Duration::ZERO;
         let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
         cluster.state.status.nodes.get_mut(node).unwrap().failures.push(failure);
     };

@@ -49,7 +49,8 @@ fn long_values_many_conditions_and_large_templates_are_refused() {
 
     let mut templated = with_value(100 << 10);
     let ServiceKind::Primitive(primitive) = &mut templated.services[0].kind else { panic!("expected a primitive") };
-    let (id, meta) = ("large".to_owned(), Default::default());
+    let id = "large".to_owned();
+    let meta = Default::default();
     templated.templates.push(crate::configuration::template::Template { id, meta, primitive: primitive.clone() });
     primitive.parameters.clear();
     primitive.template = Some("large".into());
@@ -90,7 +91,11 @@ fn history_keeps_what_fits_and_the_definition_of_a_deleted_resource_that_still_r
     assert_eq!(kept(&state, 2 << 20), [7, 8, 9, 10]);
     assert_eq!(kept(&state, 20 << 20), [9, 10]);
 
-    let (operation, interval, at, digests, peer) = ("start".to_owned(), Duration::ZERO, None, None, None);
+    let operation = "start".to_owned();
+    let interval = Duration::ZERO;
+    let at = None;
+    let digests = None;
+    let peer = None;
     let started = OperationRecord {
         call: 1,
         operation,

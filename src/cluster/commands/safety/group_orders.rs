@@ -20,7 +20,8 @@ impl<'a> GroupOrders<'a> {
 
     /// The group that starts its member `early` before its member `late`.
     pub(super) fn starting_before(&self, early: &str, late: &str) -> Option<&'a Service> {
-        let ((group, early), (other, late)) = (self.0.get(early)?, self.0.get(late)?);
+        let (group, early) = self.0.get(early)?;
+        let (other, late) = self.0.get(late)?;
         (group.id == other.id && early < late).then_some(*group)
     }
 }
@@ -88,7 +89,8 @@ mod tests {
     fn new_contradiction_between_a_group_and_an_order_is_refused() {
         const GROUP: &str = "resource group add g b a";
         const ORDER: &str = "constraint order a then b";
-        let (unordered, stored) = (format!("{GROUP}\nresource meta g ordered=false"), format!("{GROUP}\n{ORDER}"));
+        let unordered = format!("{GROUP}\nresource meta g ordered=false");
+        let stored = format!("{GROUP}\n{ORDER}");
         for (services, text, is_refused) in [
             (GROUP, ORDER, true),
             (GROUP, "constraint order stop b then stop a", true),

@@ -149,8 +149,8 @@ pub(crate) enum LinkKind {
 pub(crate) fn links(configuration: &Configuration, storage: &BTreeSet<&str>) -> BTreeSet<Link> {
     let compiled = domain::compile(configuration);
     let index = ResourceIndex::of(&compiled);
-    let (orders, colocations) =
-        (Dependencies::of_orders(&compiled, &index), Dependencies::of_colocations(&compiled, &index));
+    let orders = Dependencies::of_orders(&compiled, &index);
+    let colocations = Dependencies::of_colocations(&compiled, &index);
     let mut primaries = BTreeMap::<&str, Vec<&str>>::new();
     for (dependent, primary) in mandatory_colocations(&compiled) {
         for user in index.primitives(dependent) {

@@ -303,7 +303,8 @@ fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location
     let Some(service) = find(&configuration.services, id) else { return format!("the move of {id} is cancelled") };
     let mut locations = done.iter().filter(|location| location.service == id);
     let is_for_promoted = locations.clone().any(|location| location.is_for_promoted);
-    let (mut nodes, mut is_whole) = (Vec::new(), true);
+    let mut nodes = Vec::new();
+    let mut is_whole = true;
     for name in primitives(service) {
         let placements = plan.placements.iter().filter(|placement| placement.service.split(':').next() == Some(name));
         let places = placements

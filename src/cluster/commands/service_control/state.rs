@@ -89,7 +89,8 @@ pub fn state(configuration: &Configuration, status: &Status, now: Timestamp, ser
     let placements: Vec<&Placement> =
         plan.placements.iter().filter(|placement| names.contains(placement.service.as_str())).collect();
     let is_running = placements.iter().any(|placement| !placement.before.nodes.is_empty());
-    let (stops, starts) = (is_planned(&plan, &names, Task::Stop), is_planned(&plan, &names, Task::Start));
+    let stops = is_planned(&plan, &names, Task::Stop);
+    let starts = is_planned(&plan, &names, Task::Start);
     let has_failure = records(status, &names).any(|(_, record)| has_failed(record));
     let ends = placements.iter().all(|placement| placement.after.nodes.is_empty());
     if is_disabled(configuration, service, &policy) || (ends && has_failure && disables_on_failure(&policy)) {

@@ -42,7 +42,9 @@ impl Simulation {
             log: Vec::new(),
         };
         simulation.state.status.has_quorum = true;
-        let (by, description, configuration) = (String::new(), String::new(), simulation.configuration.clone());
+        let by = String::new();
+        let description = String::new();
+        let configuration = simulation.configuration.clone();
         simulation
             .state
             .revisions
@@ -91,7 +93,9 @@ impl Simulation {
                 Task::Start => ("start", Duration::ZERO),
                 Task::Stop => ("stop", Duration::ZERO),
                 Task::Cancel(interval) => {
-                    let (node, service, operation) = (action.node, action.service, "monitor".into());
+                    let node = action.node;
+                    let service = action.service;
+                    let operation = "monitor".into();
                     self.report(Report::Cancelled { node, service, operation, interval });
                     continue;
                 }

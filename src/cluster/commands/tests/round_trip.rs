@@ -66,7 +66,8 @@ impl Choices {
                 kind: self.pick(&[ValueKind::Text, ValueKind::Integer, ValueKind::Number, ValueKind::Version]),
             },
             3 => {
-                let (start, end) = (self.pick(&[1, 1_797_970_530]), 1_800_000_000);
+                let start = self.pick(&[1, 1_797_970_530]);
+                let end = 1_800_000_000;
                 let both = (Some(Timestamp(start)), Some(Timestamp(end)));
                 let (start, end) = self.pick(&[both, (None, both.1), (both.0, None)]);
                 Rule::Between(start, end)
@@ -228,7 +229,8 @@ impl Choices {
             return;
         }
         for number in 0..self.below(5) {
-            let (service, node) = (self.pick(&names), self.pick(&configuration.nodes).name);
+            let service = self.pick(&names);
+            let node = self.pick(&configuration.nodes).name;
             let score = self.score();
             let id = if self.flip() { format!("l{number}") } else { format!("location-{service}-{node}-{score}") };
             let location = Location::new(id, service, node, score);
@@ -240,9 +242,11 @@ impl Choices {
         }
         for number in 0..self.below(8) {
             // The lower index comes first, to avoid cycles.
-            let (mut one, mut other) = (self.below(names.len()), self.below(names.len()));
+            let mut one = self.below(names.len());
+            let mut other = self.below(names.len());
             (one, other) = (one.min(other), one.max(other));
-            let (first, then) = (&names[one], &names[other]);
+            let first = &names[one];
+            let then = &names[other];
             if first == then {
                 continue;
             }
@@ -262,8 +266,8 @@ impl Choices {
                 let name =
                     if self.flip() { format!("k{number}") } else { format!("colocation-{first}-{then}-{score}") };
                 let colocation = Colocation::new(name, first, then, score);
-                let (dependent_role, primary_role) =
-                    (self.maybe(|it| it.pick(&roles)), self.maybe(|it| it.pick(&roles)));
+                let dependent_role = self.maybe(|it| it.pick(&roles));
+                let primary_role = self.maybe(|it| it.pick(&roles));
                 configuration.colocations.push(Colocation { dependent_role, primary_role, ..colocation });
             }
         }

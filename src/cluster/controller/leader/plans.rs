@@ -283,7 +283,8 @@ impl Controller {
     }
 
     fn make_plan(&mut self) {
-        let (now, is_vetoed) = (self.now, self.membership.is_vetoed);
+        let now = self.now;
+        let is_vetoed = self.membership.is_vetoed;
         let Some(leader_state) = &mut self.leader_state else { return };
         let plans = &mut leader_state.plans;
         let is_recent = |it: &FailedPlan| it.revision == self.state.revision() && now.since(it.at) < FAILED_PLAN_DELAY;
@@ -315,7 +316,8 @@ impl Controller {
             .keys()
             .map(|name| (name.clone(), leader_state.last_contact(self.membership.contacts.get(name))))
             .collect();
-        let (state, date) = (Arc::clone(&self.state), self.date);
+        let state = Arc::clone(&self.state);
+        let date = self.date;
         let leader = self.node.clone();
         let request = PlanRequest {
             state,

@@ -219,7 +219,8 @@ impl Controller {
     /// The view without its number. It must change only with the applied log and with `facts`.
     fn grant_view(&self, resource: &str, facts: &LocalFacts) -> Option<GrantView> {
         let state = &*self.state;
-        let (copies, record) = (state.grants.copies(resource)?, state.grants.record(resource)?);
+        let copies = state.grants.copies(resource)?;
+        let record = state.grants.record(resource)?;
         // The applied log may be outdated until it shows this incarnation.
         if state.start_of(&self.node) != Some(self.incarnation) {
             return None;
@@ -306,7 +307,8 @@ impl Controller {
     /// Whether this node could not serve although the record allows it. `None` while the replica has yet to apply a view,
     /// because each change of the attribute aborts the running plan.
     fn is_barred(&self, resource: &str) -> Option<bool> {
-        let (resource_state, copies) = (self.resource_states.get(resource)?, self.state.grants.copies(resource));
+        let resource_state = self.resource_states.get(resource)?;
+        let copies = self.state.grants.copies(resource);
         let is_diskless = copies.and_then(|it| it.set.hosts.get(&self.node)).is_some_and(|host| host.is_diskless);
         if !is_diskless && !crate::catalog::is_in_sync(&self.state, resource, &self.node) {
             return Some(false);

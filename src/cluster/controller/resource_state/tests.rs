@@ -52,11 +52,13 @@ impl Fixture {
     /// Node `a` holds the grant and the only in-sync copy of `data`, and is promoted as far as the replica allows.
     fn granted(hangs_at: Option<Order>) -> Self {
         let mut state = ClusterState::default();
-        let (addresses, fingerprint) = (Vec::new(), String::new());
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member =
             Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
         state.members.insert("a".into(), member);
-        let (found, generations) = ([(0, 4)].into(), [(0, 8)].into());
+        let found = [(0, 4)].into();
+        let generations = [(0, 8)].into();
         let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
         let entry = grants::GrantEntry::Force {
             grantee,
@@ -87,7 +89,9 @@ impl Fixture {
         let apply = |state: &mut ClusterState, entry, start| {
             state.grants.apply(LEADER, "data", &entry, state.level, |_| Some(start)).unwrap();
         };
-        let (lost, found, generations) = (BTreeSet::new(), [(0, 2)].into(), [(0, 4)].into());
+        let lost = BTreeSet::new();
+        let found = [(0, 2)].into();
+        let generations = [(0, 4)].into();
         let force = grants::GrantEntry::Force {
             grantee: grantee("a", earlier),
             lost,
@@ -109,7 +113,8 @@ impl Fixture {
             };
             apply(&mut state, grant, INCARNATION);
         }
-        let (addresses, fingerprint) = (Vec::new(), String::new());
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member =
             Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
         state.members.insert("a".into(), member);

@@ -26,7 +26,8 @@ impl Controller {
 
     pub(in crate::controller) fn settle_resources(&mut self, pass: Pass) {
         for resource in self.poll_scope.select(pass, &self.resource_states) {
-            let (is_expected, before) = (self.poll_scope.begin_visit(&resource), self.effects(&resource));
+            let is_expected = self.poll_scope.begin_visit(&resource);
+            let before = self.effects(&resource);
             if self.resource_states.contains_key(&resource) {
                 self.visit(&resource);
             }
@@ -139,7 +140,8 @@ mod tests {
 
     /// Counts the visits of five polls, which follow after `pause`.
     fn visits(controller: &mut Controller, sample: &Sample, pause: Duration) -> usize {
-        let (now, state) = (controller.now + pause, Arc::new(sample.state.clone()));
+        let now = controller.now + pause;
+        let state = Arc::new(sample.state.clone());
         for _ in 0..5 {
             let poll = Event::Poll(MembershipView { has_quorum: true, ..MembershipView::default() });
             controller.handle((now, Timestamp(0)), &state, poll, &mut Vec::new());
@@ -150,7 +152,8 @@ mod tests {
     #[test]
     fn new_volume_costs_the_same_visits_among_ten_and_a_thousand() {
         for count in [10, 1000] {
-            let ((mut controller, mut sample), pause) = (settled(count), Duration::from_secs(1));
+            let (mut controller, mut sample) = settled(count);
+            let pause = Duration::from_secs(1);
             assert_eq!(visits(&mut controller, &sample, pause), 0);
             add(&mut controller, &mut sample, "new");
             assert_eq!(visits(&mut controller, &sample, pause), 3);

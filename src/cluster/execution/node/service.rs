@@ -230,7 +230,8 @@ impl ServiceOperations {
         if let Some(monitor) = due {
             let number = context.next_call();
             monitor.run = Some(number);
-            let (mut call, result_context) = (monitor.call.clone(), monitor.result_context.clone());
+            let mut call = monitor.call.clone();
+            let result_context = monitor.result_context.clone();
             monitor.timeouts.mark(&mut call);
             self.begin(context, number, Cause::Recurring, call, result_context, actions);
         }
@@ -407,8 +408,11 @@ impl ServiceOperations {
             at: Some(context.date),
         };
         self.failure.record(call, &record, self.recurring.values().any(RecurringOperation::is_failing));
-        let (node, service) = (context.node.to_owned(), call.service.clone());
-        let (incarnation, reason, joins) = (context.incarnation, reply.reason, result_context.joins);
+        let node = context.node.to_owned();
+        let service = call.service.clone();
+        let incarnation = context.incarnation;
+        let reason = reply.reason;
+        let joins = result_context.joins;
         self.joins = self.joins.max(joins);
         self.unrecorded.push_back(Report::Operation {
             node,
@@ -519,7 +523,8 @@ impl ServiceOperations {
         let queue = self.queue.iter().map(|queued| (key(&queued.call), now.since(queued.since)));
         let ended = self.unrecorded.iter().filter_map(|report| match report {
             Report::Operation { service, record: OperationRecord { operation, interval, .. }, .. } => {
-                let (service, operation) = (service.clone(), operation.clone());
+                let service = service.clone();
+                let operation = operation.clone();
                 Some((OperationKey { service, operation, interval: *interval }, Duration::ZERO))
             }
             _ => None,

@@ -354,7 +354,8 @@ fn every_request_gets_exactly_one_result_in_the_log() {
         let mut scenario = Scenario::new();
         let mut running: BTreeMap<i64, String> = BTreeMap::new();
         let mut in_transit: Vec<Report> = Vec::new();
-        let (mut wanted, mut completed): (Vec<usize>, Vec<usize>) = (Vec::new(), Vec::new());
+        let mut wanted: Vec<usize> = Vec::new();
+        let mut completed: Vec<usize> = Vec::new();
         let mut calls: BTreeMap<String, i64> = BTreeMap::new();
         for iteration in 0..400 {
             let is_end = iteration > 200;
@@ -493,7 +494,8 @@ fn only_the_stop_after_a_failure_ends_the_remaining_processes() {
         scenario.request_with("stop", 0, options);
         scenario.started_call().1.is_stop_after_failure()
     };
-    let (crash, failed_start) = (("monitor", 10, code::NOT_RUNNING), ("start", 0, code::FAILED));
+    let crash = ("monitor", 10, code::NOT_RUNNING);
+    let failed_start = ("start", 0, code::FAILED);
     for (results, expected) in [
         (&[][..], false),
         (&[("monitor", 10, code::DEGRADED)], false),

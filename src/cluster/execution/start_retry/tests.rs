@@ -13,7 +13,8 @@ fn cluster(more: &str) -> ClusterState {
          resource create files mount volume=data directory=/srv\n{more}"
     ));
     let grantee = |node: &str| Grantee { node: node.into(), incarnation: INCARNATION };
-    let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
+    let found = BTreeMap::from([(0, 2)]);
+    let generations = BTreeMap::from([(0, 4)]);
     let lost = Default::default();
     let force =
         GrantEntry::Force { grantee: grantee("a"), lost, version: 0, found, generations, expiry_checked_by: None };
@@ -40,7 +41,10 @@ fn run(state: &mut ClusterState, [operation, service, node]: [&str; 3], exit: u8
         told: None,
         peer: None,
     };
-    let (node, service, reason, took) = (node.into(), service.into(), String::new(), Duration::ZERO);
+    let node = node.into();
+    let service = service.into();
+    let reason = String::new();
+    let took = Duration::ZERO;
     let report =
         Report::Operation { node, service, incarnation: INCARNATION, joins: None, ticket: None, record, reason, took };
     history::apply(&mut state.status, None, &report);
@@ -60,15 +64,18 @@ fn at(seconds: u64) -> Instant {
 fn retried(state: &ClusterState) -> Vec<String> {
     let mut timers = RetryTimers::default();
     assert!(timers.due(at(0), state).is_empty());
-    let (configuration, status, date) =
-        (&effective::configuration(state), &effective::status(state, true), Timestamp(0));
+    let configuration = &effective::configuration(state);
+    let status = &effective::status(state, true);
+    let date = Timestamp(0);
     let check = RetryCheck { state, configuration, status, plan: &schedule(configuration, status, date), date };
     check.select(&timers.due(at(5), state)).into_iter().map(|failed| failed.node).collect()
 }
 
 #[test]
 fn delay_doubles_up_to_its_limit() {
-    let (state, mut timers, mut attempts) = (fail(cluster(""), "data", "b"), RetryTimers::default(), Vec::new());
+    let state = fail(cluster(""), "data", "b");
+    let mut timers = RetryTimers::default();
+    let mut attempts = Vec::new();
     for second in 0..400 {
         while let Some(failed) = timers.due(at(second), &state).pop() {
             timers.back_off(&failed);

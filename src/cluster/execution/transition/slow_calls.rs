@@ -52,7 +52,8 @@ impl Transition {
     /// Whether every running step is a slow monitor, or a slow call that `query` tracks until its end.
     pub(crate) fn may_be_dropped(&self, now: Instant, query: &InFlightQuery) -> bool {
         self.steps.iter().all(|step| {
-            let (action, is_notification) = (&step.description.action, step.description.notice.is_some());
+            let action = &step.description.action;
+            let is_notification = step.description.notice.is_some();
             let is_tracked = |call: &AgentCall| {
                 query.operations().any(|(node, it)| {
                     node == action.node && it.key.service == call.service && it.key.operation == call.operation

@@ -20,7 +20,8 @@ pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, 
         }
     }
     let Some(current) = state.configuration().filter(|_| !stops.is_empty()) else { return Vec::new() };
-    let (mut pairs, mut replacements) = (Vec::new(), Vec::new());
+    let mut pairs = Vec::new();
+    let mut replacements = Vec::new();
     let mut order = |dependent: &str, needed: &str| {
         let found = stops.get(dependent).zip(stops.get(needed)).filter(|_| dependent != needed);
         pairs.extend(found.map(|(first, then)| (first.clone(), then.clone())));

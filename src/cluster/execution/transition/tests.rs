@@ -106,7 +106,8 @@ fn ended(transition: &Transition, operation_id: OperationId, found: Option<u8>) 
     let node = step.description.action.node.clone();
     match &step.request {
         StepRequest::Node(NodeOperation::Cancel(OperationKey { service, operation, interval })) => {
-            let (service, operation) = (service.clone(), operation.clone());
+            let service = service.clone();
+            let operation = operation.clone();
             Some(Report::Cancelled { node, service, operation, interval: *interval })
         }
         StepRequest::Node(NodeOperation::Call { call, terms, .. })
@@ -122,8 +123,11 @@ fn ended(transition: &Transition, operation_id: OperationId, found: Option<u8>) 
                 peer: None,
                 at: None,
             };
-            let (service, incarnation) = (call.service.clone(), Incarnation::default());
-            let (operation_id, reason, took) = (Some(operation_id), String::new(), Duration::ZERO);
+            let service = call.service.clone();
+            let incarnation = Incarnation::default();
+            let operation_id = Some(operation_id);
+            let reason = String::new();
+            let took = Duration::ZERO;
             Some(Report::Operation {
                 node,
                 service,
@@ -386,7 +390,9 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
         let limits = ConcurrencyLimits { cluster: Some(1 + random.below(5)), node: Some(1 + random.below(3)) };
         let services = ["x", "y", "z"].map(|id| primitive(id, "lsb:x")).into();
         let mut scenario = Scenario::new(&plan, services, limits);
-        let (mut open, mut begun, mut done) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut open = Vec::new();
+        let mut begun = BTreeSet::new();
+        let mut done = BTreeSet::new();
         let fails = random.below(4) == 0;
         let mut steps = 0;
         loop {

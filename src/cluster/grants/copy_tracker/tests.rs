@@ -19,7 +19,8 @@ struct Fixture {
 impl Fixture {
     /// `a` is Primary with its gate open. The other members are synchronized, and the remaining copies disconnected.
     fn new(hosts: &str, minimum: u8, in_sync: &str) -> Self {
-        let (mut sample, mut report) = (Sample::with_copies(hosts, minimum, in_sync), CopyReport::default());
+        let mut sample = Sample::with_copies(hosts, minimum, in_sync);
+        let mut report = CopyReport::default();
         sample.grant_to("a").unwrap();
         (report.primary_epoch, report.has_source, report.is_gate_open) = (Some(sample.record().epoch), true, true);
         let mut fixture = Self { sample, tracker: CopyTracker::default(), report, now: Instant::default() };
@@ -216,7 +217,8 @@ fn leaving_member_is_dropped_when_the_staying_ones_reach_the_minimum() {
 
 #[test]
 fn holder_that_loses_its_disk_drops_itself_and_releases() {
-    let (mut committed, mut ignored) = (Fixture::new("a b c", 2, "a b"), Fixture::new("a b c", 2, "a b"));
+    let mut committed = Fixture::new("a b c", 2, "a b");
+    let mut ignored = Fixture::new("a b c", 2, "a b");
     for fixture in [&mut committed, &mut ignored] {
         (fixture.report.has_lost_source, fixture.report.has_source, fixture.report.is_gate_open) = (true, false, false);
         assert_eq!(fixture.settle(), "drop a");

@@ -36,13 +36,15 @@ impl Fixture {
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
-            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member =
                 Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
             state.members.insert(node.into(), member);
         }
         let mut fixture = Self { holder: Holder::new("a".into(), INCARNATION, Settings::default()), state };
-        let (found, generations) = (BTreeMap::from([(0, 4)]), BTreeMap::from([(0, 8)]));
+        let found = BTreeMap::from([(0, 4)]);
+        let generations = BTreeMap::from([(0, 8)]);
         let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
         fixture.apply(GrantEntry::Force {
             grantee,
@@ -93,7 +95,8 @@ impl Fixture {
 
     /// Completes each requested action immediately, and returns the last batch that had more than `Begin` actions.
     fn run_steps(&mut self, milliseconds: u64) -> Vec<Action> {
-        let (mut last, mut queue) = (Vec::new(), vec![Event::Tick]);
+        let mut last = Vec::new();
+        let mut queue = vec![Event::Tick];
         while let Some(event) = queue.pop() {
             let actions = self.handle(milliseconds, event);
             for action in &actions {
@@ -321,7 +324,8 @@ fn release_quiesces_first_and_a_direct_regrant_keeps_the_tenure() {
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: GrantEntry::Release { is_unfit: false, .. }, .. }]));
     fixture.commit_proposal(&actions);
     assert_eq!(fixture.handle(220, Event::Tick), []);
-    let (grantee, generations) = (Grantee { node: "a".into(), incarnation: INCARNATION }, BTreeMap::from([(0, 20)]));
+    let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
+    let generations = BTreeMap::from([(0, 20)]);
     fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, expiry_checked_by: None });
     let actions = fixture.handle(230, Event::Tick);
     assert_eq!(steps(&actions), [RoleStep::Close]);

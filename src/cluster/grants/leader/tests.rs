@@ -24,7 +24,8 @@ impl Fixture {
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
-            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member =
                 Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
             state.members.insert(node.into(), member);
@@ -61,7 +62,9 @@ impl Fixture {
     /// Sends a renewal from `a`, confirms the leader immediately, and returns the resulting actions.
     fn renew(&mut self, milliseconds: u64, last_reply: Option<u64>) -> Vec<Action> {
         self.nonce += 1;
-        let (node, incarnation, nonce) = ("a".into(), INCARNATION, self.nonce);
+        let node = "a".into();
+        let incarnation = INCARNATION;
+        let nonce = self.nonce;
         let renewal = Renewal { node, incarnation, nonce, last_reply, grants: BTreeMap::from([("data".into(), 1)]) };
         match self.handle(milliseconds, Event::Renewal(renewal)).as_slice() {
             [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round }),
@@ -202,7 +205,8 @@ fn even_force_waits_for_a_lease() {
     let mut fixture = Fixture::new();
     fixture.renew(10_100, None);
     fixture.handle(10_200, Event::Want { resource: "data".into(), node: None });
-    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    let lost = BTreeSet::from(["a".into()]);
+    let found = BTreeMap::from([(0, 2)]);
     let force = Event::Force { resource: "data".into(), node: "b".into(), lost, found };
     assert_eq!(fixture.handle(10_200, force), []);
     let actions = fixture.handle(11_975, Event::Tick);
@@ -212,7 +216,8 @@ fn even_force_waits_for_a_lease() {
 #[test]
 fn force_is_refused_while_the_holder_lives() {
     let mut fixture = Fixture::new();
-    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    let lost = BTreeSet::from(["a".into()]);
+    let found = BTreeMap::from([(0, 2)]);
     fixture.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
     assert_eq!(fixture.renew(10_300, None), [Action::Refuse { resource: "data".into() }, fixture.reply()]);
 }
@@ -221,9 +226,11 @@ fn force_is_refused_while_the_holder_lives() {
 fn force_is_void_after_the_record_changes() {
     let mut fixture = Fixture::new();
     fixture.handle(10_200, Event::Want { resource: "data".into(), node: None });
-    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    let lost = BTreeSet::from(["a".into()]);
+    let found = BTreeMap::from([(0, 2)]);
     fixture.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
-    let (grantee, generations) = (Grantee { node: "a".into(), incarnation: INCARNATION }, BTreeMap::from([(0, 20)]));
+    let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
+    let generations = BTreeMap::from([(0, 20)]);
     fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, expiry_checked_by: Some(LEADER) });
     assert_eq!(fixture.handle(13_000, Event::Tick), [], "the resource was granted in the meantime");
 }

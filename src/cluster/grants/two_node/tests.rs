@@ -25,7 +25,8 @@ impl Fixture {
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
-            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let addresses = Vec::new();
+            let fingerprint = String::new();
             let member =
                 Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(incarnation(1)) };
             state.members.insert(node.into(), member);
@@ -161,7 +162,9 @@ fn exactly_one_node_goes_first_for_any_set_of_holders() {
         let mut fixture = Fixture::new();
         for node in holders {
             let grantee = Grantee { node: (*node).into(), incarnation: incarnation(1) };
-            let (lost, found, generations) = (BTreeSet::new(), [(0, 6)].into(), [(0, 8)].into());
+            let lost = BTreeSet::new();
+            let found = [(0, 6)].into();
+            let generations = [(0, 8)].into();
             let entry = crate::grants::GrantEntry::Force {
                 grantee,
                 lost,

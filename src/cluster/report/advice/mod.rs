@@ -130,7 +130,8 @@ pub(crate) fn search(
     let derived_rules =
         configuration.location_rules.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
     let start = Simulation { written: written.clone(), derived, derived_rules, status: status.clone(), now };
-    let (mut simulation, mut chosen) = (start.clone(), Vec::new());
+    let mut simulation = start.clone();
+    let mut chosen = Vec::new();
     candidates(written, status, &related(configuration, service)).into_iter().take(CANDIDATES_MAX).find(|command| {
         simulation.apply(command).is_some() && {
             chosen.push(command.clone());
@@ -169,7 +170,8 @@ fn candidates(written: &Configuration, status: &Status, roots: &BTreeSet<String>
         add_candidate(policy.is_paused || policy.starts_itself == Some(false), &["service", "enable", id]);
     }
     for part in &parts {
-        let (id, meta) = (part.id.as_str(), written.meta_of(part).or(&written.defaults));
+        let id = part.id.as_str();
+        let meta = written.meta_of(part).or(&written.defaults);
         add_candidate(meta.target_role == Some(Role::Stopped), &["resource", "enable", id]);
         add_candidate(meta.target_role == Some(Role::Unpromoted), &["resource", "meta", id, "target-role=Started"]);
         add_candidate(meta.is_managed == Some(false), &["resource", "manage", id]);
@@ -219,7 +221,8 @@ fn related(configuration: &Configuration, service: &str) -> BTreeSet<String> {
     for members in colocated.chain(ordered).collect::<Vec<Vec<&String>>>() {
         needs.extend(members.windows(2).flat_map(|pair| [(pair[0], pair[1]), (pair[1], pair[0])]));
     }
-    let (mut found, mut left) = (BTreeSet::new(), Vec::from_iter(roots.get(service).copied()));
+    let mut found = BTreeSet::new();
+    let mut left = Vec::from_iter(roots.get(service).copied());
     while let Some(root) = left.pop() {
         if found.insert(root.clone()) {
             let own = needs.iter().filter(|(from, _)| roots.get(from.as_str()) == Some(&root));

@@ -79,12 +79,14 @@ fn sample_with(obstacles: &[&str]) -> Sample {
 }
 
 fn why(sample: &Sample, service: &str) -> String {
-    let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
+    let written = effective::written(&sample.state);
+    let configuration = effective::configuration(&sample.state);
     placement::why((&written, &configuration), &effective::status(&sample.state, true), Timestamp(0), service).unwrap()
 }
 
 fn advice_for_replica(sample: &Sample, node: &str) -> Option<String> {
-    let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
+    let written = effective::written(&sample.state);
+    let configuration = effective::configuration(&sample.state);
     let status = effective::status(&sample.state, true);
     let plan = schedule(&configuration, &status, Timestamp(0));
     start_command((&written, &configuration), &status, Timestamp(0), &plan, ("data", node), false)
@@ -174,7 +176,8 @@ fn move_is_reported_as_done_only_if_the_service_has_arrived() {
             sample.result("web", "b", "stop", 0);
         }
         sample.result("web", "a", if code == 0 { "stop" } else { "start" }, 0);
-        let (written, status) = (effective::written(&sample.state), effective::status(&sample.state, true));
+        let written = effective::written(&sample.state);
+        let status = effective::status(&sample.state, true);
         service_control::settle(&written, &status, Timestamp(0), &sample.plan()).unwrap().sentence
     };
     assert_eq!(settled(0), "web has moved, and is free again");

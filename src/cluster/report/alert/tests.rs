@@ -17,7 +17,9 @@ fn incarnation(counter: u64) -> Incarnation {
 /// A cluster state with the member `a`, after applying `entries`.
 fn state(entries: &[Entry]) -> ClusterState {
     let mut state = ClusterState::default();
-    let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+    let kind = MemberKind::Node;
+    let addresses = Vec::new();
+    let fingerprint = String::new();
     let member = Member { number: 3, kind, addresses, fingerprint, incarnation: None };
     for entry in [Entry::Admit { node: "a".into(), member }].iter().chain(entries) {
         state.apply(LeaderId::default(), entry).unwrap();

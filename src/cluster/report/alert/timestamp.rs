@@ -23,7 +23,8 @@ impl LocalTime {
     #[must_use]
     pub fn format(self, format: &str) -> String {
         let date = Date::from(Timestamp(self.seconds.saturating_add_signed(self.ahead.into())));
-        let (mut text, mut rest) = (String::new(), format);
+        let mut text = String::new();
+        let mut rest = format;
         while let Some((before, after)) = rest.split_once('%') {
             text += before;
             let digits = after.len() - after.trim_start_matches(|c: char| c.is_ascii_digit()).len();
@@ -43,7 +44,8 @@ impl LocalTime {
         let Date { year, month, day, hour, minute, second } = date;
         let weekday = Weekday::Sunday.nth_next(u8::try_from(date.weekday()).ok()?).to_string();
         let month_name = month_of(month).to_string();
-        let (hour_12, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+        let hour_12 = (hour + 11) % 12 + 1;
+        let half = if hour < 12 { "AM" } else { "PM" };
         Some(match letter {
             // The first digits of the nanoseconds: `%06N` are microseconds.
             'N' => {
@@ -77,7 +79,8 @@ impl LocalTime {
             'D' => self.format("%m/%d/%y"),
             'c' => self.format("%a %b %e %H:%M:%S %Y"),
             'z' => {
-                let (sign, minutes) = (if self.ahead < 0 { '-' } else { '+' }, self.ahead.unsigned_abs() / 60);
+                let sign = if self.ahead < 0 { '-' } else { '+' };
+                let minutes = self.ahead.unsigned_abs() / 60;
                 format!("{sign}{:02}{:02}", minutes / 60, minutes % 60)
             }
             'n' => "\n".to_owned(),

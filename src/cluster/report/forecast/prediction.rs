@@ -51,7 +51,8 @@ impl Prediction {
 
 impl<'a> Predictor<'a> {
     pub(super) fn new(state: &'a ClusterState, voting: &'a VoterSet, now: Timestamp) -> Self {
-        let (configuration, mut status) = (effective::configuration(state), effective::status(state, true));
+        let configuration = effective::configuration(state);
+        let mut status = effective::status(state, true);
         effective::add_cluster_attributes(&mut status, &state.name, None);
         Self { state, voting, now, status, volumes: effective::granted_volumes(&configuration), configuration }
     }

@@ -109,7 +109,9 @@ pub fn stop_warnings(
     if state.grants.records().all(|(_, record)| record.holder.is_none()) {
         return Vec::new();
     }
-    let (mut changed, mut failures, mut only) = (state.clone(), SimulatedFailures::default(), None);
+    let mut changed = state.clone();
+    let mut failures = SimulatedFailures::default();
+    let mut only = None;
     let mut remaining = voting.clone();
     match change {
         PlannedChange::Configure(configuration) => {

@@ -110,7 +110,8 @@ impl Volume<'_> {
 
     fn of_multi_copy(&self, copies: &CopyRecord) -> VolumeOutcome {
         let site = self.serving.and_then(|node| copies.set.site_of(node)).unwrap_or(copies.set.site);
-        let (nodes, minimum) = (self.left.join(" "), copies.minimum(site));
+        let nodes = self.left.join(" ");
+        let minimum = copies.minimum(site);
         match self.serving {
             _ if self.left.is_empty() => {
                 stopped(format!("no node can serve it: all acknowledged writes are only on [ {} ]", self.in_sync(" ")))

@@ -115,7 +115,8 @@ fn groups(findings: &[Finding]) -> Vec<(&Finding, Vec<&Finding>)> {
     });
     let mut found: Vec<(&Finding, Vec<&Finding>)> = Vec::new();
     // The positions in `found` of the causes that explain each node, each volume and the cluster.
-    let (mut nodes, mut volumes) = (BTreeMap::<&String, usize>::new(), BTreeMap::<&String, usize>::new());
+    let mut nodes = BTreeMap::<&String, usize>::new();
+    let mut volumes = BTreeMap::<&String, usize>::new();
     let mut cluster = None;
     // Likewise for each unusable pool, with its node.
     let mut pools = BTreeMap::<(&String, &String), usize>::new();

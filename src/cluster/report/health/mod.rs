@@ -123,7 +123,8 @@ pub fn of_overview(cluster: &Overview, node: &str) -> Vec<Finding> {
 
 fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     let mut found = Vec::new();
-    let (explain, status) = ("shimai quorum explain", "shimai cluster status");
+    let explain = "shimai quorum explain";
+    let status = "shimai cluster status";
     if let Some(failure) = &cluster.failure {
         let rule = "no service starts on this node without the manager";
         found.push(Code::ManagerStopped.finding(node, failure, rule, status));
@@ -198,7 +199,8 @@ fn of_services(cluster: &Overview) -> Vec<Finding> {
         let is_used = |volume: &&VolumeLine| volume.resource == *service || volume.dependents.contains(service);
         // A retry clears the failure first, so nothing else shows a start that keeps failing.
         if let ([], [node, ..], None) = (&line.nodes[..], &line.next_nodes[..], &line.reason) {
-            let (fact, rule) = (format!("it has not started on {node} yet"), "a planned start can still fail");
+            let fact = format!("it has not started on {node} yet");
+            let rule = "a planned start can still fail";
             let starting = Code::ServiceStarting.finding(service, fact, rule, format!("shimai why {service}"));
             found.push(starting.following(cluster.volumes.iter().find(is_used).map_or(service, |it| &it.resource)));
         }
@@ -424,7 +426,8 @@ fn of_grant(
     if !is_demoted && record.holder.as_ref().map(|holder| &holder.node).filter(is_active).is_none() {
         // While a copy that is in sync is online, the loss of another one does not explain this.
         let lost = record.counted.keys().filter(|_| !record.counted.keys().any(|node| is_active(&node)));
-        let (fact, rule) = ("no node serves the volume", "clients cannot read or write");
+        let fact = "no node serves the volume";
+        let rule = "clients cannot read or write";
         let finding = Code::NotServed.finding(resource, fact, rule, why.as_str()).on_nodes(lost);
         found.push(if is_cluster_stopped(state) { finding.following(resource) } else { finding });
     }
@@ -491,7 +494,8 @@ fn of_copies(
     let synchronous = copies.set.copies().filter(|(_, host)| host.site == site).map(|(node, _)| node);
     let missing: Vec<&str> = synchronous.filter(is_missing).collect();
     let mut found = Vec::new();
-    let (count, minimum) = (in_use.len(), copies.minimum(site));
+    let count = in_use.len();
+    let minimum = copies.minimum(site);
     if count < minimum {
         found.push(
             Code::BelowMinimum

@@ -48,7 +48,8 @@ fn of_partition(reports: &BTreeMap<String, PathReports>, member: &str) -> Option
     };
     let observers: Vec<String> =
         reports.iter().filter(|(_, all)| is_cut_off(all)).map(|(name, _)| name.clone()).collect();
-    let (node, nodes) = (observers.first()?, name_list(&observers));
+    let node = observers.first()?;
+    let nodes = name_list(&observers);
     Some(Code::PathDown.finding(
         member,
         format!("it is unreachable from {nodes}"),
@@ -63,7 +64,8 @@ fn of_address(
     member: &str,
     address: &SocketAddr,
 ) -> Option<Finding> {
-    let (mut failing, mut expecting) = (Vec::new(), Vec::new());
+    let mut failing = Vec::new();
+    let mut expecting = Vec::new();
     for (observer, paths) in reports.iter().filter_map(|(observer, all)| Some((observer, all.get(member)?))) {
         if let Some(path) = paths.get(address).filter(|path| !path.is_up && paths.values().any(|it| it.is_up)) {
             failing.push(observer.clone());
@@ -71,7 +73,8 @@ fn of_address(
         }
     }
     let warning = |observers: &[String]| {
-        let (first, nodes) = (observers.first()?, name_list(observers));
+        let first = observers.first()?;
+        let nodes = name_list(observers);
         Some(Code::PathDown.finding(
             member,
             format!("its address {address} is unreachable from {nodes}"),

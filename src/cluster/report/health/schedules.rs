@@ -16,7 +16,8 @@ pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     for (name, volume) in &state.catalog.volumes {
         let mut lacks_backups = false;
         for (id, schedule) in volume.all_schedules() {
-            let (job, is_served) = (id.to_string(), |volume: &str| holder(state, volume).is_some());
+            let job = id.to_string();
+            let is_served = |volume: &str| holder(state, volume).is_some();
             let is_stopped = |volume: &str| state.catalog.volumes.contains_key(volume) && !is_served(volume);
             let own =
                 || of_schedule(name, &job, schedule, claimed_by(state, schedule), now).filter(|_| is_served(name));
@@ -49,7 +50,8 @@ fn of_group(
     now: Timestamp,
 ) -> Option<Finding> {
     let volumes = || std::iter::once(owner).chain(schedule.with.iter().map(String::as_str));
-    let (stopped, served) = (volumes().find(|it| is_stopped(it))?, volumes().find(|it| !is_stopped(it))?);
+    let stopped = volumes().find(|it| is_stopped(it))?;
+    let served = volumes().find(|it| !is_stopped(it))?;
     (next_start(schedule) < now).then(|| {
         Code::Schedule.finding(
             served,
@@ -117,7 +119,8 @@ mod tests {
             ("b", true, "the cluster knows no good backup"),
             ("c", false, "the last good backup is 2m old"),
         ] {
-            let (directory, last_success) = (Some(format!("/{name}")), Some(Timestamp(now.0 - 150)));
+            let directory = Some(format!("/{name}"));
+            let last_success = Some(Timestamp(now.0 - 150));
             let schedule = Schedule { directory, last_success, has_damaged_chain, ..Schedule::default() };
             volume.named_schedules.entry(JobKind::Backup).or_default().insert(name.into(), schedule);
             assert_eq!(of_backup_age("data", &volume, now).fact, expected);
@@ -152,7 +155,8 @@ mod tests {
             (Some("b"), None, 1101, "the scheduled backup has been running on b for longer than its interval"),
             (None, Some("no room"), 1001, "the last scheduled backup failed: no room"),
         ] {
-            let (last_start, last_error) = (Some(Timestamp(1000)), error.map(str::to_owned));
+            let last_start = Some(Timestamp(1000));
+            let last_error = error.map(str::to_owned);
             let schedule = Schedule { every_seconds: 100, last_start, last_error, ..Schedule::default() };
             let found = of_schedule("data", "backup", &schedule, runner, Timestamp(now));
             assert_eq!(found.map(|it| it.fact).unwrap_or_default(), expected);

@@ -17,8 +17,10 @@ pub fn of_running_call(node: &str, progress: CallProgress<'_>, output: Option<&s
     if age < usual.max(SLOW_ACTION_AGE) {
         return None;
     }
-    let (service, operation) = (&call.service, &call.operation);
-    let (age, limit) = (age.as_secs(), limit.as_secs());
+    let service = &call.service;
+    let operation = &call.operation;
+    let age = age.as_secs();
+    let limit = limit.as_secs();
     let fact = match output {
         Some(output) => {
             format!(

@@ -34,8 +34,10 @@ impl VolumeServices {
     /// The enabled services that neither run on `node` nor are banned from it, of the volumes that are in sync there.
     pub fn on_standby(&mut self, state: &ClusterState, node: &str, now: Timestamp) -> Vec<StandbyService> {
         self.update(state);
-        let (configuration, attributes) = (&self.compiled, effective::node_attributes(state, node));
-        let (roots, banned) = (tree::roots(&configuration.services), banned(configuration, node, &attributes, now));
+        let configuration = &self.compiled;
+        let attributes = effective::node_attributes(state, node);
+        let roots = tree::roots(&configuration.services);
+        let banned = banned(configuration, node, &attributes, now);
         let runs =
             |id: &str| state.status.nodes.get(node).and_then(|it| it.history.get(id)).is_some_and(|it| is_active(it));
         let is_allowed =
@@ -70,7 +72,8 @@ impl VolumeServices {
     }
 
     fn update(&mut self, state: &ClusterState) {
-        let (revision, (known, members)) = (state.revisions.last(), &self.source);
+        let revision = state.revisions.last();
+        let (known, members) = &self.source;
         if revision.map(Arc::as_ptr) == known.as_ref().map(Arc::as_ptr) && state.members.keys().eq(members) {
             return;
         }

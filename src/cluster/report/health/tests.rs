@@ -12,7 +12,8 @@ use crate::status::Timestamp;
 
 fn health(sample: &Sample) -> Health {
     let storage = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
-    let (configuration, status) = (effective::configuration(&sample.state), effective::status(&sample.state, true));
+    let configuration = effective::configuration(&sample.state);
+    let status = effective::status(&sample.state, true);
     Health::new(
         &ClusterState::default(),
         &sample.overview().without_past_failures(&configuration, &status, Timestamp(0)),
@@ -258,7 +259,9 @@ fn with_results(commands: &str, results: &str) -> Sample {
     let every = Duration::from_secs(10);
     for (second, result) in (1..).zip(results.split(' ')) {
         let Some((operation, code)) = result.split_once(':') else {
-            let (node, service, operation) = ("a".into(), "web".into(), "monitor".into());
+            let node = "a".into();
+            let service = "web".into();
+            let operation = "monitor".into();
             sample.report(Report::Cancelled { node, service, operation, interval: every });
             continue;
         };

@@ -169,7 +169,8 @@ impl<'a> Volume<'a> {
     /// `None` unless `resource` has a multi-copy record.
     fn new(state: &'a ClusterState, status: &'a Status, service: &'a str, resource: &str) -> Option<Self> {
         let (record, copies) = state.grants.record(resource).zip(state.grants.copies(resource))?;
-        let (barred_attribute, reach_attribute) = (diskless_attribute(resource), Reach::attribute(resource));
+        let barred_attribute = diskless_attribute(resource);
+        let reach_attribute = Reach::attribute(resource);
         Some(Self { state, status, service, barred_attribute, reach_attribute, record, copies, colocated: Vec::new() })
     }
 
@@ -189,7 +190,8 @@ impl<'a> Volume<'a> {
 
     /// The verdict on `node`. `best` is the highest rank among the members that can take over.
     fn verdict(&self, node: &str, best: Option<Rank>) -> Verdict {
-        let (verdict, rank) = (self.eligibility(node), self.rank(node));
+        let verdict = self.eligibility(node);
+        let rank = self.rank(node);
         let Some(best) = best.filter(|best| verdict.score.is_some() && *best > rank) else {
             return verdict;
         };

@@ -172,8 +172,10 @@ impl Cluster {
     }
 
     fn run_agent(&mut self, node_index: usize, call: &AgentCall) -> AgentResult {
-        let (service, operation) = (call.service.as_str(), call.operation.as_str());
-        let (role, mode) = (self.role(service, node_index), call.parameters.get("mode").map_or("good", String::as_str));
+        let service = call.service.as_str();
+        let operation = call.operation.as_str();
+        let role = self.role(service, node_index);
+        let mode = call.parameters.get("mode").map_or("good", String::as_str);
         if call.agent == "ocf:lab:model" && self.uninstalled.contains(&node_index) {
             return AgentResult::because(code::NOT_INSTALLED, "no agent");
         }

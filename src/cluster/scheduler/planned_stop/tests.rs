@@ -24,7 +24,8 @@ fn announce(sample: &mut Sample, node: &str) {
 
 /// A cluster whose first host serves `data`, and runs `db` with it and `web` without it.
 fn serving(hosts: &str, minimum: u8, in_sync: &str) -> Sample {
-    let (mut sample, first) = (Sample::with_copies(hosts, minimum, in_sync), &hosts[..1]);
+    let mut sample = Sample::with_copies(hosts, minimum, in_sync);
+    let first = &hosts[..1];
     sample.run("resource create db Dummy --with data\nresource create web Dummy meta resource-stickiness=1");
     sample.grant_to(first).unwrap();
     for (service, operation) in [("data", "promote"), ("db", "start"), ("web", "start")] {
@@ -88,12 +89,13 @@ fn volume_is_demoted_only_if_the_stops_take_its_minimum() {
 
 #[test]
 fn end_of_the_quorum_demotes_volumes_and_stops_what_the_policy_would() {
-    let (all, of_volume) = ("demote data on a, stop db on a, stop web on a", "demote data on a, stop db on a");
+    let all = "demote data on a, stop db on a, stop web on a";
+    let of_volume = "demote data on a, stop db on a";
     for (policy, expected) in [("stop", all), ("suicide", all), ("freeze", of_volume), ("ignore", of_volume)] {
         let mut sample = serving("a b c", 1, "a b c");
         sample.run(&format!("property set no-quorum-policy={policy}"));
-        let (mut configuration, mut status) =
-            (effective::configuration(&sample.state), effective::status(&sample.state, true));
+        let mut configuration = effective::configuration(&sample.state);
+        let mut status = effective::status(&sample.state, true);
         prepare_for_quorum_loss(&mut configuration, &mut status);
         assert_eq!(changes(&schedule(&configuration, &status, Timestamp(0))), expected, "{policy}");
     }

@@ -185,7 +185,8 @@ pub(in crate::state) fn end_at_lossy_grant(state: &mut ClusterState, name: &str,
 
 fn record_loss(state: &mut ClusterState, name: &str, ended: Attachment, reason: &str) {
     if let Some(volume) = state.catalog_mut().volumes.get_mut(name) {
-        let (node, since) = (ended.node.clone(), ended.since);
+        let node = ended.node.clone();
+        let since = ended.since;
         volume.record_lost_attachment(ended, reason);
         // A grant has no time. The event that has caused it is normally the latest.
         let at = state.timeline.after(0).next_back().map_or(since, |event| event.at);

@@ -42,7 +42,8 @@ mod tests {
     #[test]
     fn only_the_changed_part_is_left_and_the_whole_list_is_restored() {
         for (after, changed) in [("abc", ""), ("abcd", "d"), ("ac", ""), ("bc", ""), ("axyc", "xy"), ("abcbc", "bc")] {
-            let (previous, mut left) = (services("abc"), services(after));
+            let previous = services("abc");
+            let mut left = services(after);
             let kept = KeptServices::remove(&previous, &mut left).unwrap();
             assert_eq!(left, services(changed));
             assert_eq!(kept.restore(&previous, &left), Some(services(after)));

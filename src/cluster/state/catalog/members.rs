@@ -122,7 +122,8 @@ pub(crate) fn current_record(state: &ClusterState, node: &str) -> MemberRecord {
         (record.member, record.absence, record.offline_since) = (member.number, None, None);
     }
     if is_online(state, node) {
-        let (was_offline, joined) = (record.offline_since.take().is_some(), state.status.nodes[node].daemon);
+        let was_offline = record.offline_since.take().is_some();
+        let joined = state.status.nodes[node].daemon;
         record.absence = match record.absence {
             Some(Absence::Restarting { daemon }) if was_offline || daemon != joined => None,
             Some(Absence::Gone) => Some(Absence::Leaving),

@@ -68,7 +68,8 @@ pub struct Route {
 /// The route to the Primary of a volume.
 #[must_use]
 pub fn route(state: &ClusterState, volume: &str) -> Option<Route> {
-    let (node, epoch) = (holder(state, volume)?, state.grants.record(volume)?.epoch);
+    let node = holder(state, volume)?;
+    let epoch = state.grants.record(volume)?.epoch;
     Some(Route { node: node.to_owned(), incarnation: state.start_of(node)?, epoch: Some(epoch) })
 }
 

@@ -480,7 +480,8 @@ impl GrantLedger {
         level: u32,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
-        let (known, new) = (self.records.get(resource), self.removed.new_record());
+        let known = self.records.get(resource);
+        let new = self.removed.new_record();
         // The first forced grant of a resource expects version 0.
         let next_version = known.unwrap_or(&new).version + 1;
         let mut record = known.cloned().unwrap_or(Record { version: 0, ..new });

@@ -224,7 +224,9 @@ impl Timeline {
         self.last += 1;
         // An entry from an older version may have no time. Use that of the previous event.
         let at = at.or_else(|| Some(self.events.last()?.at)).unwrap_or_default();
-        let (node, services, detail) = (node.to_owned(), services.into_iter().cloned().collect(), detail.to_owned());
+        let node = node.to_owned();
+        let services = services.into_iter().cloned().collect();
+        let detail = detail.to_owned();
         let event = TimelineEvent { number: self.last, cause: None, at, kind, node, services, detail };
         self.events.push(Arc::new(TimelineEvent { cause: self.cause(&event), ..event }));
         let surplus = self.events.len().saturating_sub(EVENTS_MAX);

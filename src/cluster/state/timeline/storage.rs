@@ -112,7 +112,8 @@ mod tests {
     /// Monitoring matches on these: a line may be added, and none may change.
     #[test]
     fn every_kind_is_stored_recognized_and_has_its_stable_phrase() {
-        let (mut state, all) = (ClusterState::default(), STORAGE_FORMS.map(|form| form.0));
+        let mut state = ClusterState::default();
+        let all = STORAGE_FORMS.map(|form| form.0);
         report(&mut state, "N", 0, &all);
         assert_eq!(kinds(&state), all);
         let lines: Vec<String> =
@@ -222,7 +223,8 @@ N stalled or was unreachable for D s, too long for the timeouts \"R\"; see `shim
             (S::LinkLost, "c", "a: closed", false),
         ];
         for (number, (kind, node, detail, is_added)) in (0..).zip(reports) {
-            let (before, event) = (kinds(&state).len(), StorageEvent::new(kind, Timestamp(number), "R", node, detail));
+            let before = kinds(&state).len();
+            let event = StorageEvent::new(kind, Timestamp(number), "R", node, detail);
             let value = Some(StorageReport::new(StorageCondition::default(), 7, number, vec![event]).encode());
             apply(&mut state, Report::Attribute { node: node.into(), name: storage::attribute("R"), value });
             assert_eq!(kinds(&state).len() > before, is_added, "{node}: {detail}");

@@ -50,8 +50,11 @@ impl Scenario {
             told: None,
             peer: (operation == "migrate_from").then(|| "a".into()),
         };
-        let (node, service, incarnation) = (node.into(), service.into(), Incarnation::default());
-        let (reason, took) = (String::new(), Duration::ZERO);
+        let node = node.into();
+        let service = service.into();
+        let incarnation = Incarnation::default();
+        let reason = String::new();
+        let took = Duration::ZERO;
         self.report(Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took });
     }
 
@@ -134,7 +137,8 @@ fn failures_and_role_changes_add_events_but_probes_and_monitors_do_not() {
 fn differences_reported_by_both_nodes_appear_once() {
     let mut scenario = Scenario::of(&["a", "b"]);
     for (node, value) in [("a", Some("12@5")), ("b", Some("12@6")), ("a", None), ("b", None)] {
-        let (name, value) = (differences::attribute("data"), value.map(str::to_owned));
+        let name = differences::attribute("data");
+        let value = value.map(str::to_owned);
         scenario.report(Report::Attribute { node: node.into(), name, value });
     }
     assert_eq!(scenario.new_lines(), ["verify of data failed on a: 12 KiB differ between the copies"]);

@@ -75,7 +75,8 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
 }
 
 fn stall(node: &Node, name: &str) -> Option<Finding> {
-    let (own, seconds) = (node.name(), STALL_LIMIT.as_secs());
+    let own = node.name();
+    let seconds = STALL_LIMIT.as_secs();
     (node.find(name)?.request_stall() >= STALL_LIMIT).then(|| {
         Code::Stalled.finding(
             name,

@@ -114,7 +114,8 @@ pub(super) async fn as_members_report(manager: &Arc<Manager>) -> Health {
 }
 
 async fn compute(manager: &Arc<Manager>, reported: Vec<Finding>, focus: Option<&str>) -> Health {
-    let (shared, focus) = (Arc::clone(manager), focus.map(str::to_owned));
+    let shared = Arc::clone(manager);
+    let focus = focus.map(str::to_owned);
     let computed = spawn_blocking(move || shared.health_with(reported, focus.as_deref())).await;
     computed.unwrap_or_else(|error| {
         Health::new(&ClusterState::default(), &manager.glance(), vec![unknown(manager.consensus().node(), &error)])
@@ -131,9 +132,12 @@ fn reply_or_warning(member: &str, reply: Result<MemberHealth, AskError>) -> Memb
 
 /// Asks all reachable members at once, and returns their warnings in the order of their names.
 async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Finding> {
-    let (state, missing, mut calls) = (manager.consensus().latest(), manager.missing(), JoinSet::new());
+    let state = manager.consensus().latest();
+    let missing = manager.missing();
+    let mut calls = JoinSet::new();
     for member in state.members.keys().filter(|member| !missing.contains(member)) {
-        let (manager, member) = (Arc::clone(manager), member.clone());
+        let manager = Arc::clone(manager);
+        let member = member.clone();
         calls.spawn(boxed(async move {
             let reply = member_calls::ask(&manager, &member, &HealthCall(includes_pools), CALL_TIMEOUT).await;
             let mut found = reply_or_warning(&member, reply);
@@ -162,7 +166,8 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Findin
 
 /// The warnings about the cluster, at most `age_max` old. `None` if no manager runs.
 async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Finding>> {
-    let (manager, shared) = (node.try_manager()?, Arc::clone(node));
+    let manager = node.try_manager()?;
+    let shared = Arc::clone(node);
     // The task continues if the client disconnects, so that its result is cached.
     let task = spawn(async move {
         let mut cache = shared.health.cluster.lock().await;

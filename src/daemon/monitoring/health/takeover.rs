@@ -58,7 +58,8 @@ pub(super) async fn warnings(node: &monitoring::node::Node) -> Vec<Finding> {
 impl Checker {
     fn run(&mut self, node: &Node) -> Vec<Finding> {
         let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else { return Vec::new() };
-        let (own, links) = (node.name(), LazyCell::new(Links::read));
+        let own = node.name();
+        let links = LazyCell::new(Links::read);
         let mut found = Vec::from_iter(read_only_store(node));
         found.extend(monitoring::alerts::findings::warnings(node, &state));
         let services = self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs()));
@@ -113,7 +114,8 @@ impl Checker {
 
 /// Warns if the cluster log cannot be written. An idle cluster writes nothing, so its next write may be that of a failover.
 fn read_only_store(node: &Node) -> Option<Finding> {
-    let (own, dir) = (node.name(), membership::directory(node));
+    let own = node.name();
+    let dir = membership::directory(node);
     // After an error, ext4 may refuse writes although the mount table says `rw`.
     let error = File::options().write(true).open(dir.join("log")).err()?;
     if error.kind() != ErrorKind::ReadOnlyFilesystem {

@@ -99,7 +99,8 @@ pub(crate) fn prepare_start(
     }
     check_configuration(node, config, resource)?;
     let is_alone = check_management(node, &resource.name)?;
-    let (manager, name) = (if is_alone { Weak::new() } else { node.copy_manager.get() }, resource.name.clone());
+    let manager = if is_alone { Weak::new() } else { node.copy_manager.get() };
+    let name = resource.name.clone();
     let on_report = move |report| {
         if let Some(manager) = manager.upgrade() {
             manager.report_copies(&name, report);

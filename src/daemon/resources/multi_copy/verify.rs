@@ -33,7 +33,8 @@ pub(crate) async fn run_subcommand(
     listed: &mut Vec<Value>,
 ) -> Result<(), RequestError> {
     let resource = running.resource();
-    let (name, own) = (&resource.name, &resource.me.name);
+    let name = &resource.name;
+    let own = &resource.me.name;
     match copy_status(running).await?.primary {
         Some(primary) if primary == *own => {}
         Some(primary) => {
@@ -98,9 +99,11 @@ impl Volume<'_> {
     }
 
     async fn verify(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-        let (name, target) = (self.running.name(), self.target());
+        let name = self.running.name();
+        let target = self.target();
         if !self.findings().await?.is_some_and(|verify| verify.is_running) {
-            let (start, stop) = (request.options.start_sector, request.options.stop_sector);
+            let start = request.options.start_sector;
+            let stop = request.options.stop_sector;
             self.running.command(Command::Verify { volume: self.index, start, stop }).await?;
         }
         let message = format!("verify of {target}");
@@ -108,7 +111,8 @@ impl Volume<'_> {
         let found = loop {
             match self.findings().await? {
                 Some(verify) if verify.is_running || verify.is_rechecking => {
-                    let (sentence, percent) = (message.clone(), Some(f64::from(verify.done_percent)));
+                    let sentence = message.clone();
+                    let percent = Some(f64::from(verify.done_percent));
                     out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None })
                         .await;
                 }
@@ -150,14 +154,16 @@ impl Volume<'_> {
     }
 
     fn unchecked_notice(&self, found: &VerifyStatus) -> Option<String> {
-        let (target, nodes) = (self.target(), found.unchecked.join(", "));
+        let target = self.target();
+        let nodes = found.unchecked.join(", ");
         (!nodes.is_empty() && !found.is_running).then(|| {
             format!("{target}: an earlier verify found differences, which could not be compared again on: {nodes}")
         })
     }
 
     async fn list(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-        let (target, (found, differences)) = (self.target(), self.inspect(request).await?);
+        let target = self.target();
+        let (found, differences) = self.inspect(request).await?;
         let mut lines: Vec<String> = findings(&found).iter().map(|fact| format!("{target}: {fact}")).collect();
         lines.extend(ranges_text(&differences, None).lines().skip(1).map(str::to_owned));
         lines.extend(self.unchecked_notice(&found));
@@ -193,7 +199,9 @@ impl Volume<'_> {
     }
 
     async fn repair(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-        let (name, target, source) = (self.running.name(), self.target(), request.options.keep.as_deref());
+        let name = self.running.name();
+        let target = self.target();
+        let source = request.options.keep.as_deref();
         let from = match source {
             Some(node) => Some(self.node_id(node).await?),
             None => None,

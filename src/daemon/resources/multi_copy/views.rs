@@ -36,12 +36,14 @@ async fn forward(
     own: String,
     mut alive: watch::Receiver<()>,
 ) {
-    let (mut sent, mut lacked_quorum) = (None, false);
+    let mut sent = None;
+    let mut lacked_quorum = false;
     while let Some(running) = resource.upgrade().filter(|running| !running.is_finished()) {
         changes.mark_unchanged();
         let view = views.with_current(|all| all.get(running.name()).filter(|view| sent != Some(view.number)).cloned());
         if let Some(view) = view {
-            let (number, lacks_quorum) = (view.number, view.lacks_quorum && view.holder.as_ref() == Some(&own));
+            let number = view.number;
+            let lacks_quorum = view.lacks_quorum && view.holder.as_ref() == Some(&own);
             if running.request_copies(CopyRequest::View(Box::new(view))).is_err() {
                 drop(running);
                 tokio::time::sleep(RETRY_DELAY).await;

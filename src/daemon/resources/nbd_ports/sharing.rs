@@ -48,13 +48,16 @@ async fn exchange(
     members: &[String],
     delivered: &mut BTreeMap<String, PortTable>,
 ) -> Option<bool> {
-    let (node, consensus) = (node.upgrade()?, manager.upgrade()?.consensus().clone());
+    let node = node.upgrade()?;
+    let consensus = manager.upgrade()?.consensus().clone();
     // The start of a resource reports a damaged file.
     let Ok(own) = update(&node, None, |_| {}).await.map(|table| table.served()) else { return Some(true) };
     let body = [TABLE_REQUEST, &serde_json::to_vec(&own).expect("the keys are text")].concat();
     let mut calls = JoinSet::new();
     for member in members.iter().filter(|member| *member != node.name() && delivered.get(*member) != Some(&own)) {
-        let (consensus, member, body) = (consensus.clone(), member.clone(), body.clone());
+        let consensus = consensus.clone();
+        let member = member.clone();
+        let body = body.clone();
         calls.spawn(boxed(async move { (consensus.call(&member, ROLLOUT, body, REQUEST_TIMEOUT).await, member) }));
     }
     let mut is_complete = true;

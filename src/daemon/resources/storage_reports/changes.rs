@@ -104,7 +104,8 @@ impl Tracker {
         }
         for (volume, observed) in status.volumes.iter().zip(volumes) {
             let subject = format!("{}/{}", status.name, volume.number);
-            let (tracked, link) = (self.volumes.entry(volume.number).or_default(), link_of(status, volume));
+            let tracked = self.volumes.entry(volume.number).or_default();
+            let link = link_of(status, volume);
             tracked.observe_disk(&subject, volume, observed, link, &mut changes);
             tracked.observe_size(&subject, volume, &mut changes);
             let reader = reader_of(status, observed, link);
@@ -287,8 +288,8 @@ pub(super) fn condition(Observation { status, volumes }: &Observation) -> Storag
         .extend(volumes.iter().filter_map(|it| it.lost_file.clone()).map(|reason| StorageProblem::FileLost { reason }));
     problems.extend(status.suspended.user.then_some(StorageProblem::Suspended));
     for state in status.volumes.iter().filter(|volume| !volume.client) {
-        let (volume, activity) =
-            (state.number, link_of(status, state).and_then(|link| SyncActivity::of(link.replication)));
+        let volume = state.number;
+        let activity = link_of(status, state).and_then(|link| SyncActivity::of(link.replication));
         problems.push(match state.disk {
             DiskState::UpToDate => continue,
             DiskState::Outdated if is_asynchronous => continue,

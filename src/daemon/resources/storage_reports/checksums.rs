@@ -61,9 +61,11 @@ impl ChecksumTracker {
         reader: Reader,
         now: Timestamp,
     ) -> Vec<(EventKind, String)> {
-        let (before, mut events) = (std::mem::replace(&mut self.status, status.cloned()), Vec::new());
+        let before = std::mem::replace(&mut self.status, status.cloned());
+        let mut events = Vec::new();
         let Some(status) = status else { return events };
-        let (healed, bad) = (status.healed_blocks, status.bad_blocks);
+        let healed = status.healed_blocks;
+        let bad = status.bad_blocks;
         if self.healed.is_due(healed, now.0) {
             events.push((EventKind::BlocksHealed, format!("{healed} since the volume started there")));
         }
@@ -100,7 +102,9 @@ mod tests {
 
     #[test]
     fn thousand_healed_blocks_make_four_events_and_a_scrub_that_finds_no_more_ends_the_finding() {
-        let (mut tracker, mut status, mut count) = (ChecksumTracker::default(), ChecksumStatus::default(), 0);
+        let mut tracker = ChecksumTracker::default();
+        let mut status = ChecksumStatus::default();
+        let mut count = 0;
         for healed in 0..=1001 {
             status.healed_blocks = healed;
             count += tracker.observe(Some(&status), Reader::Clients, Timestamp(5)).len();

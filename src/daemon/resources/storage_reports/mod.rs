@@ -130,10 +130,12 @@ impl StorageReports {
 
     /// The observer for a resource that is starting.
     pub(crate) fn observer(self: &Arc<Self>, resource: &str) -> ObserverCallback {
-        let (registration, mut tracker) = (Registration(Arc::clone(self), resource.to_owned()), Tracker::default());
+        let registration = Registration(Arc::clone(self), resource.to_owned());
+        let mut tracker = Tracker::default();
         Box::new(move |observation| {
             let Registration(reports, resource) = &registration;
-            let (found, condition) = (tracker.observe(&observation, now()), changes::condition(&observation));
+            let found = tracker.observe(&observation, now());
+            let condition = changes::condition(&observation);
             reports.update(resource, |queue| {
                 (queue.condition, queue.checksums) = (condition, tracker.checksum_findings());
                 found.into_iter().for_each(|change| queue.push(change));
@@ -181,7 +183,8 @@ impl StorageReports {
 
     async fn commit(&self, manager: &Arc<Manager>, cursor: &mut ChangeCursor) {
         let consensus = manager.consensus();
-        let (node, start) = (consensus.node(), consensus.incarnation());
+        let node = consensus.node();
+        let start = consensus.incarnation();
         if !consensus.has_quorum().current() {
             return self.resources().values_mut().for_each(|queue| queue.has_lost_quorum = true);
         }
@@ -214,7 +217,8 @@ impl StorageReports {
 /// Runs for the life of the daemon.
 pub(crate) async fn publish(node: Arc<Node>) {
     let reports = &node.storage_reports;
-    let (mut cursor, mut full_pass_at) = (ChangeCursor::default(), clock::now());
+    let mut cursor = ChangeCursor::default();
+    let mut full_pass_at = clock::now();
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, reports.changed.notified()).await;
         if full_pass_at <= clock::now() {
@@ -247,7 +251,8 @@ mod tests {
 
     #[test]
     fn report_is_repeated_with_the_same_numbers_until_it_is_committed() {
-        let (mut queue, state) = (queue(&[EventKind::DiskFailed]), ClusterState::default());
+        let mut queue = queue(&[EventKind::DiskFailed]);
+        let state = ClusterState::default();
         let first = queue.report(&state, None, 1).unwrap();
         queue.waiting = self::queue(&[EventKind::DiskAttached]).waiting;
         assert_eq!(queue.report(&state, None, 1).as_ref(), Some(&first));

@@ -14,7 +14,8 @@ use crate::storage::volumes::definition::check_new_host;
 
 impl Run<'_> {
     pub(super) async fn attach(&self, request: &AttachVolume) -> Outcome {
-        let (name, node) = (self.waiter.name, request.node.as_deref().unwrap_or_else(|| self.context.node.name()));
+        let name = self.waiter.name;
+        let node = request.node.as_deref().unwrap_or_else(|| self.context.node.name());
         if let Some(purpose) = forwarding_purpose(request)? {
             return self.attach_forwarded(request, node, purpose).await;
         }
@@ -41,7 +42,8 @@ impl Run<'_> {
                 Err(error) => self.context.wait_if_transient(error, since).await?,
             }
         };
-        let (volume, mut offers) = (state.catalog.volume(name)?, NodeOffers::new());
+        let volume = state.catalog.volume(name)?;
+        let mut offers = NodeOffers::new();
         if volume.attachment.is_none() {
             self.check_users(users::Action::NewWriter, request.force).await?;
         }
@@ -63,7 +65,8 @@ impl Run<'_> {
     }
 
     async fn attach_forwarded(&self, request: &AttachVolume, node: &str, purpose: Purpose<'_>) -> Outcome {
-        let (name, snapshot) = (self.waiter.name, &request.snapshot);
+        let name = self.waiter.name;
+        let snapshot = &request.snapshot;
         let plan = |edit: &mut Edit<'_>| {
             let stays_unformatted = request.will_format && edit.volume(name)?.awaits_format;
             forwarded_attachments::plan_attach(edit, name, (node, request.owner.as_deref()), purpose)?;
@@ -87,7 +90,8 @@ impl Run<'_> {
     }
 
     async fn detach_forwarded(&self, attachment: &catalog::Attachment, is_forced: bool) -> Outcome {
-        let (name, id) = (self.waiter.name, attachment.id);
+        let name = self.waiter.name;
+        let id = attachment.id;
         let plan = |edit: &mut Edit<'_>| {
             forwarded_attachments::plan_detach(edit, name, id, is_forced);
             Ok(())
@@ -100,7 +104,8 @@ impl Run<'_> {
     }
 
     pub(super) async fn detach(&self, request: &DetachVolume) -> Outcome {
-        let (name, only) = (self.waiter.name, (request.node.as_deref(), request.owner.as_deref()));
+        let name = self.waiter.name;
+        let only = (request.node.as_deref(), request.owner.as_deref());
         if let Some(attachment) =
             forwarded_attachments::select(&self.waiter.before, name, only, request.snapshot.as_deref())?
         {
@@ -122,7 +127,8 @@ impl Run<'_> {
     }
 
     pub(super) async fn move_primary(&self, request: &MoveVolume) -> Outcome {
-        let (name, node) = (self.waiter.name, &request.node);
+        let name = self.waiter.name;
+        let node = &request.node;
         let ((), awaited) = self
             .begin(Goal::NodeServes, Some(node), |edit| catalog::plan_move(edit, name, node, request.force))
             .await?;

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Run<'_> {
     /// Fails if a copy has bad blocks, or cannot be asked. Without checksums, it would serve their wrong data.
     pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), Error> {
-        let (name, state) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let state = &self.waiter.before;
         let volume = state.catalog.volume(name)?;
         for (node, _) in volume.copies.iter().filter(|(_, copy)| volume.has_checksums() && !copy.disk.is_unbuilt()) {
             let unknown = || {
@@ -98,7 +99,9 @@ impl Run<'_> {
 
     /// Waits until each running copy has its table, and reports on all copies.
     pub(super) async fn until_copies_have_checksums(&self) {
-        let (name, since, state) = (self.waiter.name, Instant::now(), self.manager.consensus().latest());
+        let name = self.waiter.name;
+        let since = Instant::now();
+        let state = self.manager.consensus().latest();
         let Some(volume) = state.catalog.volumes.get(name) else { return };
         for node in volume.copies.keys() {
             loop {

@@ -49,7 +49,8 @@ async fn check_fits(context: &Context, state: &ClusterState, source: &str, reque
         return Err(Error::usage("a clone has either a snapshot or a volume as its source, not both"));
     }
     catalog::check_unused_name(&state.catalog, &request.name)?;
-    let (original, mut new) = (state.catalog.volume(source)?, new_volume(request));
+    let original = state.catalog.volume(source)?;
+    let mut new = new_volume(request);
     let pool = new.pool.get_or_insert_with(|| original.pool.clone()).clone();
     let origin = Origin::Blank { size: request.size.unwrap_or(original.size) };
     let offers = probe::offers(&context.manager().await?, state, None, |_| Some(pool.clone())).await;

@@ -58,7 +58,8 @@ impl Context {
         options: ChangeOptions,
         agreement: Agreement,
     ) -> Arc<Self> {
-        let (node, out) = (Arc::clone(node), Arc::clone(out));
+        let node = Arc::clone(node);
+        let out = Arc::clone(out);
         let mut review = ReviewOptions::with(agreement.breaches);
         review.is_dry_run = options.dry_run;
         Arc::new(Self {
@@ -112,7 +113,8 @@ impl Context {
     }
 
     async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), Error> {
-        let (manager, is_admitted) = (self.manager().await?, self.is_admitted());
+        let manager = self.manager().await?;
+        let is_admitted = self.is_admitted();
         // The level cannot be raised while a member is down, so each command raises it as far as possible.
         let is_raisable = manager.consensus().latest().required_level() < CATALOG_LEVEL;
         let level = match is_raisable && manager.missing().is_empty() {

@@ -6,7 +6,8 @@ use shimai_cluster::catalog::{self, JobKind, NewCopy, NewVolume};
 
 pub(super) fn new_volume(request: &CreateVolume) -> NewVolume {
     let CreateVolume { name, pool, nodes, copies, mount, fs, vip, options, .. } = request.clone();
-    let (options, is_multi_copy) = (options.into_iter().collect(), request.multi_copy);
+    let options = options.into_iter().collect();
+    let is_multi_copy = request.multi_copy;
     let clone_size = request.size.filter(|_| request.source.is_some());
     NewVolume { name, pool, nodes, copies, mount, fs, vip, options, is_multi_copy, clone_size, ..NewVolume::default() }
 }

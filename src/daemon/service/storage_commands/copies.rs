@@ -15,7 +15,9 @@ use crate::storage::volumes::definition;
 impl Run<'_> {
     /// Runs `add-copy` or `replace-copy`. For a replacement that is in progress already, it only waits.
     pub(super) async fn add_copy(&self, request: &NewCopy) -> Outcome {
-        let (name, before, node) = (self.waiter.name, &self.waiter.before, &request.node);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
+        let node = &request.node;
         let was_multi_copy = before.catalog.volume(name)?.is_multi_copy;
         let old = request.replaces.as_deref();
         let awaited = if old.is_none_or(|old| replacement_of(before, name, old) != Some(node)) {
@@ -36,7 +38,8 @@ impl Run<'_> {
             self.waiter.until_served().await?;
         }
         let state = self.waiter.until_ended(&awaited).await?;
-        let (volume, node) = (name.to_owned(), node.clone());
+        let volume = name.to_owned();
+        let node = node.clone();
         self.context.note(match old {
             Some(old) => Note::CopyMoved { volume, old: old.into(), node },
             None if request.is_diskless => Note::DisklessHostAdded { volume, node },
@@ -51,8 +54,10 @@ impl Run<'_> {
     }
 
     async fn commit_new_host(&self, request: &NewCopy) -> Result<AwaitedRequest, Error> {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
-        let (volume, old) = (before.catalog.volume(name)?, request.replaces.as_deref());
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
+        let volume = before.catalog.volume(name)?;
+        let old = request.replaces.as_deref();
         let mut request = request.clone();
         if let Some(address) = request.address.as_mut().filter(|address| address.port() == 0) {
             address.set_port(volume.port);
@@ -91,7 +96,8 @@ impl Run<'_> {
 
     /// Reports where an evacuation has moved the host `old`, and waits for what follows that as the other commands do.
     pub(super) async fn finish_move(&self, old: &str) -> Outcome {
-        let (name, state) = (self.waiter.name, self.manager.consensus().latest());
+        let name = self.waiter.name;
+        let state = self.manager.consensus().latest();
         let before = self.waiter.before.catalog.volume(name)?;
         let Some(after) = state.catalog.volumes.get(name).filter(|it| it.id == before.id) else { return Ok(()) };
         if after.is_multi_copy && !before.is_multi_copy {
@@ -118,7 +124,8 @@ impl Run<'_> {
 
     /// Waits until the disks of a removed host are gone, and the volume is served as before. Reports what else has happened to its data.
     async fn until_removed(&self, node: &str) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         if catalog::holder(before, name).is_some() {
             self.waiter.until_served().await?;
         }
@@ -126,7 +133,8 @@ impl Run<'_> {
             self.waiter.until_snapshots_have_left(node).await?;
         }
         let state = self.waiter.until_disks_are_removed().await?;
-        let (old, new) = (before.catalog.volume(name)?, state.catalog.volume(name)?);
+        let old = before.catalog.volume(name)?;
+        let new = state.catalog.volume(name)?;
         if let Some(adopted) = old.copies.get(node).filter(|copy| copy.disk.pool.is_none()) {
             self.context.note(Note::DiskKept { path: adopted.disk.path.clone(), node: node.into() });
         }
@@ -175,7 +183,8 @@ impl Run<'_> {
             if !is_multi_copy {
                 return catalog::plan_convert(edit, name).map(Some);
             }
-            let (id, mut volume) = (catalog::plan_convert_to_multi_copy(edit, name)?, edit.volume(name)?.clone());
+            let id = catalog::plan_convert_to_multi_copy(edit, name)?;
+            let mut volume = edit.volume(name)?.clone();
             volume.is_multi_copy = true;
             definition::check(name, &volume).map(|()| id)
         };
@@ -196,7 +205,8 @@ impl Run<'_> {
 
     /// Reports where the copies of a multi-copy volume are now.
     fn note_copies(&self) {
-        let (name, state) = (self.waiter.name, self.manager.consensus().latest());
+        let name = self.waiter.name;
+        let state = self.manager.consensus().latest();
         if let Some(volume) = state.catalog.volumes.get(name).filter(|volume| volume.is_multi_copy) {
             self.context.note(Note::Copies { volume: name.into(), nodes: volume.copies.keys().cloned().collect() });
         }

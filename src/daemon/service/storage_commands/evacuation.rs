@@ -36,7 +36,8 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
             return Err(Error::usage("the request needs a state: storing, attach-only, restarting, leaving or gone"));
         }
     };
-    let (node, earlier) = (&request.node, running_request(&before, &request.node).filter(|_| wanted.is_departing()));
+    let node = &request.node;
+    let earlier = running_request(&before, &request.node).filter(|_| wanted.is_departing());
     if wanted == MemberState::Leaving && earlier.is_none() {
         // The state is accepted even while a volume cannot move yet.
         let places = plan_on_trial(&context.manager().await?, node).await.unwrap_or_default();
@@ -65,7 +66,8 @@ pub(super) async fn evacuate(context: &Context, before: Arc<ClusterState>, old: 
     if !has_work {
         Object::Node.find(&before.members, old)?;
     }
-    let (manager, since) = (context.manager().await?, Instant::now());
+    let manager = context.manager().await?;
+    let since = Instant::now();
     let places = loop {
         let mut error = match plan_on_trial(&manager, old).await {
             Ok(places) => break places,

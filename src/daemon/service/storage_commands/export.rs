@@ -65,7 +65,8 @@ pub(super) async fn export(context: &Context, state: &ClusterState, request: &Ex
 }
 
 pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Result<(), Error> {
-    let (name, client) = (&request.volume, request.client.as_deref());
+    let name = &request.volume;
+    let client = request.client.as_deref();
     // The hosts record the clients that have just disconnected, whose export names stay valid.
     let _ = timeout(APPLY_TIMEOUT, users::find(&context.node, name)).await;
     let before = context.manager().await?.consensus().latest();
@@ -93,7 +94,8 @@ pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Res
 
 /// Whether the export names that a client could use `before` are no longer valid.
 fn is_fenced(before: &ClusterState, after: &ClusterState, name: &str, client: &str) -> Option<bool> {
-    let (old, new) = (before.catalog.volumes.get(name)?, after.catalog.volumes.get(name)?);
+    let old = before.catalog.volumes.get(name)?;
+    let new = after.catalog.volumes.get(name)?;
     Some(!new.valid_serials(old.exports.get(client)?).contains(&old.export_serial()))
 }
 
@@ -115,13 +117,15 @@ fn fingerprint_of(pem: &str) -> Result<String, Error> {
 
 /// Waits until the volume's Primary has no connection that the current exports forbid. A later Primary never had one.
 async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Result<Arc<ClusterState>, Error> {
-    let (committed, deadline) = (manager.consensus().latest(), Instant::now() + PRIMARY_TIMEOUT);
+    let committed = manager.consensus().latest();
+    let deadline = Instant::now() + PRIMARY_TIMEOUT;
     let Some(node) = catalog::holder(&committed, name).filter(|_| !context.options.no_wait) else {
         return Ok(committed);
     };
     loop {
         let is_applied = ask(manager, node, name, committed.catalog.version).await.is_applied;
-        let (state, is_late) = (manager.consensus().latest(), Instant::now() >= deadline);
+        let state = manager.consensus().latest();
+        let is_late = Instant::now() >= deadline;
         if is_applied || catalog::holder(&state, name) != Some(node) || is_late && !catalog::is_online(&state, node) {
             return Ok(state);
         }

@@ -22,10 +22,12 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
     pub(super) async fn import(&self, request: &ImportVolume) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         catalog::check_unused_name(&before.catalog, name)?;
         let (mut found, condition) = self.find_disks(request).await?;
-        let (disk, size) = (found.disk.clone(), found.settings.size);
+        let disk = found.disk.clone();
+        let size = found.settings.size;
         let warning = match risk(condition, &disk.path) {
             None => Warning::ImportedInSync { volume: name.into() },
             Some(risk) if request.force => Warning::ImportForced { risk },
@@ -75,7 +77,9 @@ impl Run<'_> {
     }
 
     async fn find_disks(&self, request: &ImportVolume) -> Result<(Import, Condition), Error> {
-        let (node, state, request) = (Arc::clone(&self.context.node), Arc::clone(&self.waiter.before), request.clone());
+        let node = Arc::clone(&self.context.node);
+        let state = Arc::clone(&self.waiter.before);
+        let request = request.clone();
         let search = spawn_blocking(move || import::find(&node, &state, &request));
         let hung = |_| Error::of(ErrorKind::Unavailable, "a pool does not respond; name the disk's pool with --pool");
         tokio::time::timeout(SCAN_TIMEOUT, search).await.map_err(hung)?.map_err(|_| RequestError::Interrupted)?

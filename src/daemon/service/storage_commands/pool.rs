@@ -14,8 +14,11 @@ use super::conversion::stored_pool_kind;
 use crate::storage::pools::{self, SetupAction, SetupRequest, SetupState};
 
 pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), Error> {
-    let (manager, name, kind) = (context.manager().await?, &request.name, stored_pool_kind(request.kind));
-    let (state, mut nodes) = (manager.consensus().latest(), request.nodes);
+    let manager = context.manager().await?;
+    let name = &request.name;
+    let kind = stored_pool_kind(request.kind);
+    let state = manager.consensus().latest();
+    let mut nodes = request.nodes;
     if let Some(pool) = state.catalog.pools.get(name).filter(|_| context.options.if_not_exists) {
         // A node that has the pool may be offline.
         let wanted =
@@ -27,7 +30,8 @@ pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result
         }
     }
     let plan = catalog::plan_pool(&state, name, &kind, &nodes)?;
-    let (setup, mut unprepared) = (SetupRequest::new(name, plan.kind.clone()), Vec::new());
+    let setup = SetupRequest::new(name, plan.kind.clone());
+    let mut unprepared = Vec::new();
     for node in &plan.nodes {
         if setup.send(&manager, node, SetupAction::Check).await? == SetupState::NotSetUp {
             unprepared.push(node.clone());

@@ -159,7 +159,8 @@ fn accept_existing(
     error: Error,
 ) -> Result<Option<u64>, Error> {
     let Some(name) = action.volume() else { return Ok(None) };
-    let (volume, own) = (state.catalog.volume(name)?, &context.submission.record);
+    let volume = state.catalog.volume(name)?;
+    let own = &context.submission.record;
     let is_same =
         |it: &&RequestRecord| (&it.command, &it.volume, &it.object) == (&own.command, &own.volume, &own.object);
     let running = state.catalog.requests.iter().filter(is_same).find(|it| it.ended.is_none()).map(|it| it.id);

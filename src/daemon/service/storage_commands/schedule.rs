@@ -136,7 +136,8 @@ fn check_caller(context: &Context, old: Option<&Schedule>, new: &Schedule, has_n
 }
 
 pub(super) async fn delete(context: &Context, request: &DeleteSchedule) -> Result<(), Error> {
-    let (volume, id) = (request.volume.clone(), id(request.job, request.name.as_deref()));
+    let volume = request.volume.clone();
+    let id = id(request.job, request.name.as_deref());
     context.commit(Goal::Saved, |edit| catalog::remove_schedule(edit, &volume, &id)).await?;
     context.note(Note::ScheduleDeleted { volume, job: id.to_string() });
     Ok(())

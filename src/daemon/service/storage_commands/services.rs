@@ -36,7 +36,8 @@ pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Outcome {
 impl Run<'_> {
     /// Asks the volume's hosts whether they can run the new services, and whether the change would harm a user.
     pub(super) async fn check_services(&self, request: &SetVolume) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let mut added =
             self.context.rehearse(before, |edit| plan(edit, request).and_then(|()| edit.volume(name).cloned()))?;
         let old = before.catalog.volume(name)?;
@@ -77,7 +78,8 @@ impl Run<'_> {
     pub(super) async fn finish_services(&self, request: &catalog::AwaitedRequest) -> Outcome {
         let name = self.waiter.name;
         let state = self.waiter.until_ended(request).await?;
-        let (old, new) = (self.waiter.before.catalog.volume(name)?, state.catalog.volume(name)?);
+        let old = self.waiter.before.catalog.volume(name)?;
+        let new = state.catalog.volume(name)?;
         if let Some(mount) = old.mount.as_ref().filter(|_| new.mount.is_none()) {
             self.context.note(Note::MountRemoved { volume: name.into(), directory: mount.directory.clone() });
         }

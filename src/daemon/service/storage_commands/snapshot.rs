@@ -48,7 +48,8 @@ async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) 
 
 /// Deletes a snapshot, and ends its exports. Its nodes free the disks afterwards.
 pub(super) async fn delete(context: &Context, request: &DeleteSnapshot) -> Result<(), Error> {
-    let (manager, volume) = (context.manager().await?, &request.volume);
+    let manager = context.manager().await?;
+    let volume = &request.volume;
     warn_of_kept_space(context, &manager, volume, &request.snapshot).await;
     let snapshot =
         context.commit(Goal::Saved, |edit| catalog::delete_snapshot(edit, volume, &request.snapshot)).await?;

@@ -78,7 +78,9 @@ pub(super) async fn warn_of_kept_space(context: &Context, manager: &Arc<Manager>
     let Some(snapshot) = snapshot else { return };
     let mut calls = JoinSet::new();
     for (node, part) in snapshot.parts.iter().filter(|(node, _)| catalog::is_online(&state, node)) {
-        let (manager, node, disk) = (Arc::clone(manager), node.clone(), part.disk.clone());
+        let manager = Arc::clone(manager);
+        let node = node.clone();
+        let disk = part.disk.clone();
         calls.spawn(boxed(async move { Shortage::ask(&manager, &node, disk).await.map(|it| (node, it)) }));
     }
     for (node, Shortage { pool, free, needed }) in BTreeMap::from_iter(calls.join_all().await.into_iter().flatten()) {
@@ -105,7 +107,9 @@ async fn ask(
 ) -> BTreeMap<String, Cost> {
     let mut calls = JoinSet::new();
     for (node, part) in parts {
-        let (manager, node, volume) = (Arc::clone(manager), node.clone(), volume.to_owned());
+        let manager = Arc::clone(manager);
+        let node = node.clone();
+        let volume = volume.to_owned();
         calls.spawn(boxed(async move { Cost::ask(&manager, &node, &volume, part).await.map(|cost| (node, cost)) }));
     }
     calls.join_all().await.into_iter().flatten().collect()

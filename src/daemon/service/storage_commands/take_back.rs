@@ -28,7 +28,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
     pub(super) async fn take_back(&self, ReplaceDisk { node, pool, .. }: &ReplaceDisk) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let current = before.catalog.volume(name)?.copies.get(node);
         if pool.is_some() {
             return Err(Error::usage("the old disk stays in its pool, so an undo takes no pool"));
@@ -62,10 +63,13 @@ impl Run<'_> {
 
     /// Makes the best replaced disk this node's copy, and returns its path.
     async fn swap_disks(&self, node: &str) -> Result<String, Error> {
-        let (name, own, state) = (self.waiter.name, Arc::clone(&self.context.node), self.manager.consensus().latest());
+        let name = self.waiter.name;
+        let own = Arc::clone(&self.context.node);
+        let state = self.manager.consensus().latest();
         let search = async move {
             // A removal may have begun.
-            let (mut guards, name) = (Vec::new(), name.to_owned());
+            let mut guards = Vec::new();
+            let name = name.to_owned();
             for disk in catalog::replaced_disks(&state.catalog, &name, node) {
                 guards.push(lock_disk(&own, disk.id).await);
             }

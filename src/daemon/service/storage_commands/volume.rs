@@ -118,7 +118,8 @@ impl<'a> Run<'a> {
     }
 
     async fn create(&self, wanted: &CreateVolume) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let origin = match &wanted.source {
             Some(source) => Origin::Snapshot { volume: &source.volume, snapshot: &source.snapshot },
             None => Origin::Blank { size: wanted.size.unwrap_or_default() },
@@ -197,8 +198,8 @@ impl<'a> Run<'a> {
     }
 
     fn online_candidates(&self, request: &NewVolume) -> Vec<&String> {
-        let (before, is_wanted) =
-            (&self.waiter.before, |node: &&String| request.nodes.is_empty() || request.nodes.contains(node));
+        let before = &self.waiter.before;
+        let is_wanted = |node: &&String| request.nodes.is_empty() || request.nodes.contains(node);
         before.members.keys().filter(is_wanted).filter(|node| catalog::is_online(before, node)).collect()
     }
 
@@ -256,7 +257,8 @@ impl<'a> Run<'a> {
 
     /// Fails if the Primary has the volume mounted, and could not grow its file system.
     async fn check_file_system_can_grow(&self) -> Result<(), Error> {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let service = catalog::mount_service(name);
         let is_mounted =
             catalog::holder(before, name).is_some_and(|it| catalog::has_reached(before, it, &service, "start"));
@@ -277,7 +279,8 @@ impl<'a> Run<'a> {
     }
 
     async fn set(&self, request: &SetVolume) -> Outcome {
-        let (name, options) = (self.waiter.name, &Vec::from_iter(request.options.clone()));
+        let name = self.waiter.name;
+        let options = &Vec::from_iter(request.options.clone());
         let change = |edit: &mut Edit<'_>| {
             catalog::change_labels(edit, name, None, &request.labels)?;
             request.formatted_by.map_or(Ok(()), |id| catalog::record_formatted(edit, name, id.0))?;
@@ -374,7 +377,8 @@ impl<'a> Run<'a> {
     }
 
     async fn roll_back(&self, snapshot: &str, is_forced: bool) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let has_schedule = catalog::snapshot_schedules_of(&before.catalog, name).next().is_some();
         let is_dry_run = self.context.options.dry_run;
         if has_schedule && !is_dry_run {
@@ -415,7 +419,8 @@ impl<'a> Run<'a> {
     }
 
     async fn replace_disk(&self, node: &str, pool: Option<&str>) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let volume = before.catalog.volume(name)?;
         let old = volume.copies.get(node);
         let pool = pool.or_else(|| old?.disk.pool.as_deref()).unwrap_or(&volume.pool);
@@ -434,8 +439,10 @@ impl<'a> Run<'a> {
     }
 
     async fn delete(&self, request: &DeleteVolume) -> Outcome {
-        let (keeps_disks, is_forced) = (request.keep_disks, request.force);
-        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let keeps_disks = request.keep_disks;
+        let is_forced = request.force;
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         let needs_new_disks = request.keep_snapshots && !before.catalog.volume(name)?.snapshots.is_empty();
         let offers = if needs_new_disks { self.offers_for_copies().await? } else { NodeOffers::new() };
         let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
@@ -509,7 +516,8 @@ impl<'a> Run<'a> {
         mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, Error> + Send,
     ) -> Result<(T, AwaitedRequest), Error> {
         // Only the first commit of a request gets a record.
-        let (name, gets_record) = (self.waiter.name, !self.context.is_admitted());
+        let name = self.waiter.name;
+        let gets_record = !self.context.is_admitted();
         let plan = |edit: &mut Edit<'_>| Ok((plan(edit)?, AwaitedRequest::new(edit, name, node, &goal)));
         let (value, mut request) = self.context.commit(goal.clone(), plan).await?;
         request.id = self.context.record().filter(|_| gets_record);
@@ -537,7 +545,8 @@ impl<'a> Run<'a> {
 
     /// Reports where clients find the volume.
     pub(super) async fn note_where_served(&self, state: &ClusterState, volume: &Volume) {
-        let (name, context) = (self.waiter.name, self.context);
+        let name = self.waiter.name;
+        let context = self.context;
         let Some(primary) = catalog::holder(state, name) else { return };
         let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();
         uris.iter().for_each(|uri| context.note(Note::Served { node: primary.into(), uri: uri.clone() }));

@@ -227,7 +227,8 @@ impl Waiter<'_> {
 
     /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
     pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, Error> {
-        let (name, start) = (self.name, Instant::now());
+        let name = self.name;
+        let start = Instant::now();
         let is_awaited = |node: &str| {
             let had_failed = catalog::has_lost_disk(&self.before, name, node);
             start.elapsed() < if had_failed { FAILED_REMOVAL_TIMEOUT } else { REMOVAL_TIMEOUT }
@@ -251,8 +252,10 @@ impl Waiter<'_> {
     /// Calls `check` after each change of the state, and returns the state that ends the wait.
     async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, Error> {
         let start = Instant::now();
-        let (mut activity, mut activity_since, mut healthy_at, mut report_at) =
-            (String::new(), start, start, start + PROGRESS_INTERVAL);
+        let mut activity = String::new();
+        let mut activity_since = start;
+        let mut healthy_at = start;
+        let mut report_at = start + PROGRESS_INTERVAL;
         loop {
             // Ask again each time, because the manager is replaced when this node rejoins.
             let manager = membership::manager(self.node).await?;
@@ -297,7 +300,8 @@ impl Waiter<'_> {
             }
         }
         let problem = problem.or_else(|| pending.is_blocked.then(|| pending.text.clone()));
-        let (sentence, percent) = (pending.text.clone(), percents.into_iter().min().map(f64::from));
+        let sentence = pending.text.clone();
+        let percent = percents.into_iter().min().map(f64::from);
         self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
         problem.map_or(Ok(percent.is_some()), |why| Err(self.unfinished(&why)))
     }
@@ -326,7 +330,8 @@ impl Waiter<'_> {
             if let Some(failure) =
                 new.find(|failure| enabled_services(state, self.name, volume).contains(&failure.service))
             {
-                let (operation, service) = (&failure.operation, &failure.service);
+                let operation = &failure.operation;
+                let service = &failure.service;
                 let reason = status.reasons.get(service).map_or("", String::as_str);
                 let message = format!("the change is saved, but {operation} of {service} failed on {node}: {reason}");
                 return Err(Error::of(ErrorKind::Failed, message).next(format!("why {service}")));

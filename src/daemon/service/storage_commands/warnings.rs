@@ -30,7 +30,8 @@ impl<'a> PlacementCheck<'a> {
 
     /// Adds the warnings once the command has succeeded. Shared storage shows only when it has a disk of each node.
     pub(super) async fn warn(self, context: &Context, manager: &Arc<Manager>) {
-        let (name, state) = (self.name, manager.consensus().latest());
+        let name = self.name;
+        let state = manager.consensus().latest();
         let Some(volume) = state.catalog.volumes.get(name) else { return };
         let has_new_disk = |pool: &str, node: &str| {
             let disk = volume.copies.get(node).map(|copy| &copy.disk);

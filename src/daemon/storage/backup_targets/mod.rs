@@ -94,7 +94,9 @@ fn plan(state: &ClusterState, request: TargetRequest) -> Result<Option<(Subject,
 
 /// Returns the state of the running attempt, or starts one. After a failure, the next node has its turn.
 async fn advance(manager: &Manager, subject: &Subject, nodes: Vec<String>) -> Result<Transfer, Error> {
-    let (mut idle, mut next, mut failure) = (Vec::new(), 0, None);
+    let mut idle = Vec::new();
+    let mut next = 0;
+    let mut failure = None;
     for node in nodes {
         match ask(manager, &node, subject, None).await {
             Ok(Some(transfer)) => return Ok(transfer),

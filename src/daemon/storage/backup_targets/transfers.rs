@@ -113,7 +113,8 @@ fn start(node: &Arc<Node>, subject: Subject, delay: Duration) {
     if attempts.iter().any(|it| it.0 == subject) {
         return;
     }
-    let (node, (progress, receiver)) = (Arc::clone(node), watch::channel(Ok(Transfer::default())));
+    let node = Arc::clone(node);
+    let (progress, receiver) = watch::channel(Ok(Transfer::default()));
     attempts.push((subject.clone(), receiver));
     spawn(async move {
         sleep(delay).await;

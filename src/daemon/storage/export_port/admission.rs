@@ -48,7 +48,9 @@ pub(super) async fn admit(
     check_not_expired(&connection.peer.certificate)?;
     let parts = node.upgrade().and_then(|node| node.try_manager().zip(clients::registry(&node, name)));
     let (manager, registry) = parts.ok_or(AdmissionError::Stopping)?;
-    let (state, session, name) = (manager.consensus().latest(), clients::session_of(connection), name.to_owned());
+    let state = manager.consensus().latest();
+    let session = clients::session_of(connection);
+    let name = name.to_owned();
     let is_new_writer = record(&name, &mut state.catalog.volume(&name)?.clone(), &session, &registry)?;
     let guard = SessionGuard::new(Arc::clone(&registry), session.record.id);
     let change = move |edit: &mut Edit<'_>| Ok(record(&name, edit.volume(&name)?, &session, &registry));

@@ -58,7 +58,8 @@ struct ForwardedClient {
 
 /// Whether another node is the Primary of a volume. `None` if it has none, or is not exported to this client.
 pub(super) async fn is_remote(node: &Weak<Node>, name: &str, peer: &ExportPeer) -> Option<bool> {
-    let (node, fingerprint) = (node.upgrade()?, fingerprint(&peer.certificate));
+    let node = node.upgrade()?;
+    let fingerprint = fingerprint(&peer.certificate);
     let mut states = node.try_manager()?.consensus().state();
     let state = states.current();
     state.catalog.volumes.get(name)?.exports.values().find(|export| export.fingerprint == fingerprint)?;
@@ -69,7 +70,9 @@ pub(super) async fn is_remote(node: &Weak<Node>, name: &str, peer: &ExportPeer) 
 
 /// Forwards one client, until either side closes or the Primary changes.
 pub(super) async fn forward(node: Arc<Node>, client: RemoteClient) {
-    let (name, session, from) = (client.volume.clone(), client.peer.session, client.peer.client);
+    let name = client.volume.clone();
+    let session = client.peer.session;
+    let from = client.peer.client;
     let Some(manager) = node.try_manager() else { return };
     let mut states = manager.consensus().state();
     let Some(route) = catalog::route(&states.current(), &name) else { return };

@@ -44,7 +44,9 @@ pub(super) async fn run(node: Weak<Node>, mut states: watch::Receiver<Arc<Cluste
         let state = states.current_and_update();
         let exports = state.catalog.volumes.values().flat_map(|volume| volume.exports.values());
         let sessions: Vec<&ExportSession> = exports.flat_map(|export| &export.sessions).collect();
-        let (has_sessions, earlier, now) = (!sessions.is_empty(), std::mem::take(&mut schedule), Instant::now());
+        let has_sessions = !sessions.is_empty();
+        let earlier = std::mem::take(&mut schedule);
+        let now = Instant::now();
         for session in stranded(&node, sessions).await {
             let (first, mut next) = earlier.get(&session.id).copied().unwrap_or((now, now));
             if next <= now {
@@ -67,7 +69,8 @@ pub(super) async fn run(node: Weak<Node>, mut states: watch::Receiver<Arc<Cluste
 
 async fn stranded<'a>(node: &Node, mut sessions: Vec<&'a ExportSession>) -> Vec<&'a ExportSession> {
     if !sessions.is_empty() {
-        let (addresses, direct) = (interfaces::addresses().unwrap_or_default(), clients::direct_sessions(node));
+        let addresses = interfaces::addresses().unwrap_or_default();
+        let direct = clients::direct_sessions(node);
         let forwarded = node.export_ports.forwarded.lock().await;
         sessions.retain(|it| {
             addresses.contains(&it.server.ip()) && !direct.contains(&it.id) && !forwarded.contains(&it.id)

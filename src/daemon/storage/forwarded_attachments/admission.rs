@@ -47,7 +47,8 @@ impl Drop for GateEntry {
 
 impl GateEntry {
     pub(super) fn new(node: &Arc<Node>, from: &str, request: OpenRequest) -> Result<Self, NotAdmitted> {
-        let (own, mut key) = ((node.name(), node.try_manager().ok_or(NotAdmitted)?.consensus().incarnation()), None);
+        let own = (node.name(), node.try_manager().ok_or(NotAdmitted)?.consensus().incarnation());
+        let mut key = None;
         node.forwarding.gate.send_if_modified(|gate| {
             key = node.forwarding.state.current().and_then(|state| gate.admit(&state, own, from, request.clone()));
             key.is_some()
@@ -62,7 +63,8 @@ impl GateEntry {
         let Some(source) = self.node.find(&self.request.volume).filter(|_| is_open).map(|it| it.export_source()) else {
             return Ok(());
         };
-        let ((revocation, permission), (drained, mut on_drained)) = (watch::channel(()), oneshot::channel());
+        let (revocation, permission) = watch::channel(());
+        let (drained, mut on_drained) = oneshot::channel();
         let admission =
             Admission { may_write: self.request.may_write, epoch: self.request.route.epoch, revocation, drained };
         source.serve_forwarded(ForwardedClient { socket: socket.try_clone()?, tls, admission });

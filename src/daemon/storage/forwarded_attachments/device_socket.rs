@@ -60,7 +60,9 @@ impl DeviceConnection {
         unix::enlarge_send_buffer(&std::os::fd::AsFd::as_fd(&stream).try_clone_to_owned()?);
         let is_kernel_device =
             stream.peer_cred()?.pid().is_some_and(|pid| u32::try_from(pid) == Ok(std::process::id()));
-        let (mut wire, mut session, mut outputs) = (Wire::new(stream), Session::new(Limits::default()), Vec::new());
+        let mut wire = Wire::new(stream);
+        let mut session = Session::new(Limits::default());
+        let mut outputs = Vec::new();
         session.greeting(&mut outputs);
         while session.export().is_none() {
             for output in outputs.drain(..) {

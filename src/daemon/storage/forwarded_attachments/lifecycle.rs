@@ -74,7 +74,8 @@ impl Task<'_> {
     /// Returns `Ok` when the attachment is detached or replaced.
     async fn serve(&mut self, is_planned: bool) -> Result<(), Failure> {
         self.take_over(is_planned).await?;
-        let (mut states, mut status) = (self.node.forwarding.state.subscribe(), self.status.subscribe());
+        let mut states = self.node.forwarding.state.subscribe();
+        let mut status = self.status.subscribe();
         while self.is_member() {
             let state = states.current_and_update();
             if let Some(state) = &state {
@@ -109,7 +110,8 @@ impl Task<'_> {
 
     /// Serves the device that the previous daemon has left, if there is one. That needs no quorum.
     async fn take_over(&mut self, is_planned: bool) -> Result<(), Failure> {
-        let (run_dir, resource) = (self.node.run_dir(), self.name.to_string());
+        let run_dir = self.node.run_dir();
+        let resource = self.name.to_string();
         let devices = retry_or_skip(|| KernelDevice::all(run_dir)).await;
         let found = devices.into_iter().find(|it| it.target.resource == resource && !it.has_failed);
         let Some((bytes, device)) = found.and_then(|device| Some((device.bytes()?, device))) else {
@@ -154,8 +156,8 @@ impl Task<'_> {
 
     async fn maintain(&mut self, state: &ClusterState, access: &Access<'_>) -> Result<(), Failure> {
         self.check()?;
-        let (ForwardedName { volume, id }, recorded) =
-            (self.name, access.attachment.forwarding.clone().unwrap_or_default());
+        let ForwardedName { volume, id } = self.name;
+        let recorded = access.attachment.forwarding.clone().unwrap_or_default();
         if recorded.size < access.size {
             match grow_devices(self.node.run_dir(), &self.name.to_string(), 0).await {
                 Ok(()) => self.record(access.size).await,
@@ -183,7 +185,8 @@ impl Task<'_> {
     }
 
     async fn record(&self, size: u64) {
-        let (ForwardedName { volume, id }, link) = (self.name, self.device.link());
+        let ForwardedName { volume, id } = self.name;
+        let link = self.device.link();
         let has_fixed_size = self.device.has_fixed_size();
         commit(self.node, &|edit| {
             record_device(edit, volume, *id, &link.to_string_lossy(), size);
@@ -210,7 +213,8 @@ impl Task<'_> {
 
     /// Fails the device, ends the attachment, and removes the device when its users have closed it.
     async fn end(&mut self, failure: Option<&str>) {
-        let (ForwardedName { volume, id }, run_dir) = (self.name, self.node.run_dir());
+        let ForwardedName { volume, id } = self.name;
+        let run_dir = self.node.run_dir();
         self.relay = None;
         let _ = [self.name.socket(run_dir), StampFile::path(run_dir, self.name)].map(std::fs::remove_file);
         let mut is_removed = self.discard(failure.is_some()).await;

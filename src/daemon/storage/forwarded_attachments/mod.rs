@@ -90,7 +90,8 @@ pub(crate) fn take_over(node: &Arc<Node>, is_planned: bool) {
 
 fn ensure_task(node: &Arc<Node>, name: ForwardedName, is_planned: bool) {
     node.forwarding.statuses().entry(name.clone()).or_insert_with(|| {
-        let ((sender, receiver), node) = (watch::channel(Status::default()), Arc::clone(node));
+        let (sender, receiver) = watch::channel(Status::default());
+        let node = Arc::clone(node);
         spawn(async move {
             lifecycle::run(&node, &name, sender, is_planned).await;
             node.forwarding.statuses().remove(&name);
@@ -102,7 +103,8 @@ fn ensure_task(node: &Arc<Node>, name: ForwardedName, is_planned: bool) {
 /// Applies the cluster state and accepts the connections of other members, until the manager ends.
 pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> {
     let consensus = manager.upgrade()?.consensus().clone();
-    let (mut states, mut streams) = (consensus.state(), consensus.streams(admission::STREAM_KIND));
+    let mut states = consensus.state();
+    let mut streams = consensus.streams(admission::STREAM_KIND);
     let incarnation = consensus.incarnation();
     drop(consensus);
     states.mark_changed();
@@ -111,7 +113,8 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> 
             stream = streams.recv() => drop(spawn(admission::serve_remote(node.upgrade()?, stream?))),
             result = states.changed() => {
                 result.ok()?;
-                let (node, state) = (node.upgrade()?, states.current_and_update());
+                let node = node.upgrade()?;
+                let state = states.current_and_update();
                 if state.start_of(node.name()) == Some(incarnation) {
                     apply(&node, &state);
                 }
@@ -154,8 +157,8 @@ pub(crate) async fn prepare_for_successor(node: &Node) {
 pub(crate) fn warnings(node: &Node) -> Vec<Finding> {
     let state = node.forwarding.state.current();
     let warning = |(ForwardedName { volume, id }, status): (&ForwardedName, &watch::Receiver<Status>)| {
-        let (own, (_, why)) =
-            (node.name(), status.current().outage.filter(|(since, _)| since.elapsed() >= WARNING_DELAY)?);
+        let own = node.name();
+        let (_, why) = status.current().outage.filter(|(since, _)| since.elapsed() >= WARNING_DELAY)?;
         let snapshot = state.as_ref().and_then(|state| Access::of(state, volume, *id)?.attachment.snapshot());
         let problem = format!(
             "the attached device of {volume} on {own} is waiting: {why}",

@@ -147,9 +147,10 @@ struct Relay {
 
 impl Relay {
     async fn run(&mut self, listener: OwnedFd, mut stopped: oneshot::Receiver<()>) -> Result<(), RelayError> {
-        let (listener, mut negotiations) = (UnixListener::from_std(listener.into())?, JoinSet::new());
-        let (mut states, mut replacement) =
-            (self.node.forwarding.state.subscribe(), self.node.forwarding.replacement.subscribe());
+        let listener = UnixListener::from_std(listener.into())?;
+        let mut negotiations = JoinSet::new();
+        let mut states = self.node.forwarding.state.subscribe();
+        let mut replacement = self.node.forwarding.replacement.subscribe();
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.reconnect(&UpstreamError::NoRoute);
@@ -259,7 +260,8 @@ impl Relay {
             self.status.send_modify(|status| status.has_device = false);
         }
         if self.forwarder.needs_write_access() && self.handover.is_none() {
-            let (node, ForwardedName { volume, id }) = (Arc::clone(&self.node), self.name.clone());
+            let node = Arc::clone(&self.node);
+            let ForwardedName { volume, id } = self.name.clone();
             let commit = async move { super::commit(&node, &|edit| hand_over(edit, &volume, id)).await };
             self.handover = Some(self.daemon.spawn(boxed(commit)));
         }
@@ -319,7 +321,8 @@ impl Relay {
             UpstreamError::Request(_) => RETRY_DELAY_MAX,
             _ => (tried_for / 4).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX),
         };
-        let (node, daemon) = (Arc::clone(&self.node), self.daemon.clone());
+        let node = Arc::clone(&self.node);
+        let daemon = self.daemon.clone();
         self.link = self.request.clone().map_or(Link::None, |request| {
             Link::Connecting(boxed(async move {
                 sleep(delay).await;

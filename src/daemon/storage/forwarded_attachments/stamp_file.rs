@@ -25,7 +25,8 @@ impl StampFile {
     }
 
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let (file, mut bytes) = (File::options().read(true).write(true).open(path)?, [0; 9]);
+        let file = File::options().read(true).write(true).open(path)?;
+        let mut bytes = [0; 9];
         file.read_exact_at(&mut bytes, 0)?;
         let [flag, stamp @ ..] = bytes;
         Ok(Self { file, stamp: (flag != 0).then_some(u64::from_be_bytes(stamp)) })

@@ -123,7 +123,8 @@ impl Upstream {
     }
 
     pub(super) fn send(&mut self, cookie: u64, command: CommandKind) {
-        let (client, out) = (&mut self.client, &mut self.wire.output);
+        let client = &mut self.client;
+        let out = &mut self.wire.output;
         let length = |bytes: u64| u32::try_from(bytes).expect("the forwarder refuses longer commands");
         match command {
             CommandKind::Read { offset, bytes } => client.read(cookie, offset, bytes, out),

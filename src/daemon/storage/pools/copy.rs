@@ -24,7 +24,8 @@ pub(super) fn copy(
 ) -> Result<(), PoolError> {
     let writer = File::options().write(true).open(target).map_err(failed("open", target))?;
     let bytes = chain.bytes();
-    let (mut offset, mut unflushed) = (0, 0);
+    let mut offset = 0;
+    let mut unflushed = 0;
     while offset < bytes {
         if !progress(offset) {
             return Err(PoolError::CopyCancelled(target.to_owned()));

@@ -241,13 +241,15 @@ impl DirectoryPool<'_> {
         let file = File::options().write(true).open(&path)?;
         let deadline = clock::now() + RESERVATION_TIME_MAX;
         // XFS needs free space for a whole request, even for the parts that are allocated.
-        let (descriptor, mut at) = (Descriptor::from(file.try_clone()?), 0);
+        let descriptor = Descriptor::from(file.try_clone()?);
+        let mut at = 0;
         while let Some(hole) = holes::find(&descriptor, at..u64::MAX, 1)?.pop() {
             if clock::now() > deadline {
                 return Err(ErrorKind::TimedOut.into());
             }
             at = hole.end;
-            let (start, bytes) = (hole.start.cast_signed(), (hole.end - hole.start).cast_signed());
+            let start = hole.start.cast_signed();
+            let bytes = (hole.end - hole.start).cast_signed();
             match fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, start, bytes) {
                 Err(Errno::EOPNOTSUPP) => break,
                 result => result?,
@@ -308,7 +310,8 @@ impl DirectoryPool<'_> {
     /// The files whose names begin like those of `disk`.
     pub(super) fn names_beside(&self, disk: &Disk) -> Result<Vec<Name>, PoolError> {
         self.check_reachable()?;
-        let (entries, own) = (files::list(&self.path)?, self.prefix(disk));
+        let entries = files::list(&self.path)?;
+        let own = self.prefix(disk);
         Ok(entries
             .iter()
             .filter_map(|entry| parse(entry))
@@ -405,7 +408,8 @@ impl DirectoryPool<'_> {
     pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         if !self.exists(new)? {
             self.remove_partial(new)?;
-            let (source, partial) = (self.file(of), self.partial_file(new));
+            let source = self.file(of);
+            let partial = self.partial_file(new);
             let file = create_new(&partial)?;
             let cloned = open_clone_source(&source, &file)
                 .and_then(|origin| reflink::clone(&origin, &file, 0))

@@ -194,7 +194,8 @@ impl Store for PoolFiles {
     }
 
     fn create_image(&self, id: u64, bytes: u64) -> io::Result<Box<dyn chain::Disk>> {
-        let (disk, bytes) = (self.disk(id), bytes.next_multiple_of(MIB));
+        let disk = self.disk(id);
+        let bytes = bytes.next_multiple_of(MIB);
         let path = match self.backend() {
             Backend::Directory(pool) => pool.create_sparse(&disk, bytes),
             Backend::Lvm(pool) => pool.create_unzeroed(&disk, bytes),
@@ -239,7 +240,8 @@ impl GrowingLayer {
         if end <= self.room {
             return Ok(());
         }
-        let (needed, (_, free)) = (end - self.room, self.files.room()?);
+        let needed = end - self.room;
+        let (_, free) = self.files.room()?;
         check_room(&self.files.pool.name, free, needed).map_err(|error| match self.files.purpose {
             // Nobody knows how much the rest needs, and the failure frees what was written.
             Purpose::Snapshot => {

@@ -140,7 +140,9 @@ impl LvmPool<'_> {
         let is_snapshot = self.thin_pool.is_some()
             && matches!(contents, Filling::CopyOf { disk: source, .. } if source.pool == disk.pool);
         let reads_zeroes = self.check_room(if is_snapshot { 0 } else { bytes })?.reads_zeroes;
-        let (name, tag, size) = (partial_name(disk), tag(disk), format!("{bytes}b"));
+        let name = partial_name(disk);
+        let tag = tag(disk);
+        let size = format!("{bytes}b");
         let device = self.device(&name);
         let create = |how: &[&str]| {
             lvm(&[&["lvcreate", "--yes", "--activate", "y", "--name", &name, "--addtag", &tag], how].concat())
@@ -177,7 +179,8 @@ impl LvmPool<'_> {
     /// Creates the partial volume of a snapshot, active and with undefined contents.
     pub(super) fn create_unzeroed(&self, disk: &Disk, bytes: u64) -> Result<PathBuf, PoolError> {
         self.check_room(bytes)?;
-        let (name, size) = (partial_name(disk), format!("{bytes}b"));
+        let name = partial_name(disk);
+        let size = format!("{bytes}b");
         lvm(&[
             "lvcreate",
             "--yes",
@@ -195,7 +198,8 @@ impl LvmPool<'_> {
     }
 
     pub(super) fn extend_partial(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
-        let (size, name) = (format!("{}b", bytes.next_multiple_of(MIB)), self.qualified(&partial_name(disk)));
+        let size = format!("{}b", bytes.next_multiple_of(MIB));
+        let name = self.qualified(&partial_name(disk));
         // `lvextend` refuses a size that the volume has after LVM's rounding.
         let current = File::open(self.path_of(disk, Form::Partial)).and_then(|mut file| file.seek(SeekFrom::End(0)));
         if current.is_ok_and(|current| current >= bytes) {
@@ -234,7 +238,8 @@ impl LvmPool<'_> {
         }
         // With `--buffered`, acknowledged writes may still be in the page cache.
         flush(&self.device(&volume_name(of)))?;
-        let (name, origin) = (volume_name(new), self.qualified(&volume_name(of)));
+        let name = volume_name(new);
+        let origin = self.qualified(&volume_name(of));
         let created = lvm(&[
             "lvcreate",
             "--autobackup",
@@ -358,7 +363,8 @@ fn zero(device: &Path, offset: u64, bytes: u64) -> Result<(), PoolError> {
 /// Erases the superblock at the end of a device, if it has one. Otherwise a volume that later grows into these extents
 /// could find a second superblock at its new end.
 fn erase_superblock(device: &Path, bytes: u64) -> Result<(), PoolError> {
-    let (mut block, offset) = ([0; METADATA_BLOCK_BYTES], bytes.saturating_sub(METADATA_BLOCK_BYTES as u64));
+    let mut block = [0; METADATA_BLOCK_BYTES];
+    let offset = bytes.saturating_sub(METADATA_BLOCK_BYTES as u64);
     File::open(device).and_then(|file| file.read_exact_at(&mut block, offset)).map_err(failed("read", device))?;
     if UnverifiedSuperblock::is_metadata(&block) { zero(device, offset, block.len() as u64) } else { Ok(()) }
 }

@@ -153,7 +153,8 @@ mod tests {
     fn random_reports_parse_exactly_and_damaged_ones_do_not_panic() {
         let mut random = fastrand::Rng::with_seed(43);
         for _ in 0..2000 {
-            let (size, hundredths) = (random.u64(..), random.u32(..=10_000));
+            let size = random.u64(..);
+            let hundredths = random.u32(..=10_000);
             let mut output =
                 report("twi-aotz--", &size.to_string(), &format!("{}.{:02}", hundredths / 100, hundredths % 100));
             let volume = logical_volumes(&output).unwrap().remove(0);

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn pool_takes_no_call_while_one_is_overdue() {
-        let (calls, start) = (PoolCalls::default(), Instant::default());
+        let calls = PoolCalls::default();
+        let start = Instant::default();
         let works = |pool, after| calls.run(pool, start + after, || ()).is_ok();
         let meanwhile =
             || [works("a", RESPONSE_TIMEOUT / 2), works("a", RESPONSE_TIMEOUT), works("b", RESPONSE_TIMEOUT)];

@@ -94,7 +94,9 @@ async fn apply_limit(node: &Arc<Node>, pool: &str, volumes: &[String], paused: &
     if resyncs.is_empty() {
         return POLL_INTERVAL;
     }
-    let (shared, pool, began) = (Arc::clone(node), pool.to_owned(), Instant::now());
+    let shared = Arc::clone(node);
+    let pool = pool.to_owned();
+    let began = Instant::now();
     // The health reports a pool that cannot be measured.
     let Ok(Ok(usage)) = spawn_blocking(move || super::measure(&shared, &pool)).await else { return PAUSED_INTERVAL };
     let before = std::mem::replace(paused, resyncs_to_pause(&usage, resyncs));
@@ -118,7 +120,8 @@ fn resyncs_to_pause(usage: &PoolUsage, mut resyncs: Vec<(u64, &str)>) -> BTreeSe
     if usage.bulk_room() != Some(0) {
         return BTreeSet::new();
     }
-    let (spare, mut needed) = (usage.total / 200 * u64::from(99_u8.saturating_sub(usage.used_percent)), 0_u64);
+    let spare = usage.total / 200 * u64::from(99_u8.saturating_sub(usage.used_percent));
+    let mut needed = 0_u64;
     resyncs.sort_unstable();
     resyncs.retain(|(bytes, _)| {
         needed = needed.saturating_add(*bytes);

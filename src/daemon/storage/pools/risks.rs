@@ -70,7 +70,8 @@ impl Risk {
                 ),
             ),
             Self::SharedWith { other } => {
-                let (first, second) = (node.min(other.as_str()), node.max(other.as_str()));
+                let first = node.min(other.as_str());
+                let second = node.max(other.as_str());
                 (
                     "POOL-SHARED",
                     format!(
@@ -168,7 +169,8 @@ pub(crate) async fn harms(manager: &Manager, pool: &str, kind: PoolKind, node: &
 /// Asks the online nodes about the pools for which `is_selected(pool, node)` holds. Returns each risk with its pool and its node.
 /// A node that does not reply adds none.
 async fn inspect_all(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<(Risk, String, String)> {
-    let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
+    let state = manager.consensus().latest();
+    let mut calls = JoinSet::new();
     for pool in state.catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {
         let Some(kind) = state.catalog.pool_kind(pool) else { continue };
         for (node, _) in state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node) {

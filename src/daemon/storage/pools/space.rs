@@ -139,7 +139,8 @@ mod tests {
     fn each_byte_of_random_ranges_is_new_exactly_once() {
         let mut random = fastrand::Rng::with_seed(7);
         for _ in 0..200 {
-            let (mut counted, mut model) = (CountedRanges::default(), [false; 300]);
+            let mut counted = CountedRanges::default();
+            let mut model = [false; 300];
             for _ in 0..30 {
                 let start = random.usize(..260);
                 let range = start..start + random.usize(1..40);

@@ -264,7 +264,8 @@ fn copy_has_the_sources_data_and_nothing_behind_it() {
 #[test]
 fn copy_stops_before_it_fills_a_thin_pool() {
     let fixture = Fixture::new();
-    let (source, target) = (fixture.path("source"), fixture.path("target"));
+    let source = fixture.path("source");
+    let target = fixture.path("target");
     fs::write(&source, vec![9; 8 * MIB as usize]).and_then(|()| fs::write(&target, "")).unwrap();
     let written = || fs::metadata(&target).unwrap().len();
     let measure =
@@ -289,7 +290,8 @@ fn zeroing_covers_exactly_its_range_and_can_be_cancelled() {
 #[test]
 fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
     let fixture = Fixture::new();
-    let (source, target) = (PathBuf::from(fixture.build(1, 7).path), fixture.path("target"));
+    let source = PathBuf::from(fixture.build(1, 7).path);
+    let target = fixture.path("target");
     fs::write(&target, vec![9; 4 * MIB as usize]).unwrap();
     let budget = || WriteBudget::new("thick", &|| Ok(PoolUsage::default()));
     copy_file(&source, &target, 4 * MIB, false, budget(), &|_| true).unwrap();
@@ -357,7 +359,8 @@ fn logical_volume_name_has_no_part_that_lvm_reserves() {
 #[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
 fn disk_that_is_attached_under_another_path_is_not_removed() {
     let fixture = Fixture::new();
-    let (disk, link) = (fixture.build(1, 7), fixture.dir.path().join("link"));
+    let disk = fixture.build(1, 7);
+    let link = fixture.dir.path().join("link");
     std::os::unix::fs::symlink(&disk.path, &link).unwrap();
     let attached = fs::File::open(link).unwrap();
     attached.lock().unwrap();
@@ -390,7 +393,8 @@ fn activation_allocates_the_holes_of_a_volume_but_not_of_a_snapshot() {
     let mut fixture = Fixture::new();
     fixture.storage.snapshots.insert(DiskId(1));
     let disk = fixture.build(1, 7);
-    let (data, allocated) = (fs::read(&disk.path).unwrap(), || fs::metadata(&disk.path).unwrap().blocks() * 512);
+    let data = fs::read(&disk.path).unwrap();
+    let allocated = || fs::metadata(&disk.path).unwrap().blocks() * 512;
     fixture.storage.activate(&disk).unwrap();
     assert!(allocated() <= 2 * MIB);
     fixture.storage.snapshots.clear();
@@ -403,7 +407,8 @@ fn thin_disk_takes_only_the_space_of_its_data_through_grow_activation_and_copy()
     let mut fixture = Fixture::new();
     let path = fixture.path("").display().to_string();
     fixture.storage.kinds.insert("files".into(), PoolKind::ThinDirectory { path });
-    let (first, storage) = (fixture.build(1, 7), &fixture.storage);
+    let first = fixture.build(1, 7);
+    let storage = &fixture.storage;
     storage.extend(&first, 1 << 40).unwrap();
     storage.activate(&first).unwrap();
     let contents = Contents::CopyOf { disk: &first, bytes: 4 * MIB };

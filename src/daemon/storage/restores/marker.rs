@@ -67,7 +67,8 @@ async fn set_file(node: &Node, name: &str, backup: Option<String>) -> Result<(),
 
 /// The warning about a resource that has the file.
 pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
-    let (own, path) = (node.name(), path(node, name));
+    let own = node.name();
+    let path = path(node, name);
     let backup = match files::read_optional_text(&path) {
         Ok(text) => text?,
         Err(error) => return Some(unknown(own, &error)),

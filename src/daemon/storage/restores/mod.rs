@@ -101,7 +101,9 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
         catalog::newer_backup(&state.catalog, backup.volume_id, name, backup.checkpoint).filter(|_| backup.is_latest)
     {
         let [own_date, newer_date] = [backup.checkpoint, newer.checkpoint].map(|id| date(CheckpointId(id).made()));
-        let (own, writer, newer) = (&backup.location, &newer.node, &newer.location);
+        let own = &backup.location;
+        let writer = &newer.node;
+        let newer = &newer.location;
         if own == newer {
             return Err(Error::new(format!(
                 "{own} is of {own_date}, but {writer} wrote a newer backup to that path on {newer_date}, so it is on another disk or node; restore from there, or choose this one by its path"

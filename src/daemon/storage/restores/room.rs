@@ -21,7 +21,8 @@ const OVERWRITE_PERCENT_MAX: u8 = 98;
 /// The room for the online copies of a volume, or in `pool` on this node if the volume does not exist yet.
 pub(super) async fn measure(node: &Node, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
-    let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
+    let state = manager.consensus().latest();
+    let mut calls = JoinSet::new();
     let places: Vec<(String, String)> = match state.catalog.volumes.get(name) {
         Some(volume) => {
             volume.copies.iter().filter_map(|(host, it)| Some((host.clone(), it.disk.pool.clone()?))).collect()

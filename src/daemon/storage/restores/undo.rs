@@ -42,7 +42,9 @@ fn writer_id(state: &ClusterState, name: &str, node: &str) -> Option<u64> {
 }
 
 async fn watch(node: Weak<Node>, manager: Weak<Manager>, name: String) {
-    let (mut missed, mut last_id, mut attempts) = (0, None, 0);
+    let mut missed = 0;
+    let mut last_id = None;
+    let mut attempts = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
         let (Some(node), Some(state)) = (node.upgrade(), manager.upgrade().and_then(|it| it.current_state())) else {

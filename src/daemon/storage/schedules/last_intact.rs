@@ -33,7 +33,8 @@ pub(super) async fn find(
             return (Vec::new(), None);
         };
         let conditions = examine(manager, node, &all, keep).await;
-        let (spared, is_scrubbing) = (spared(&conditions, keep), conditions.contains(&Condition::Scrubbing));
+        let spared = spared(&conditions, keep);
+        let is_scrubbing = conditions.contains(&Condition::Scrubbing);
         let oldest = spared.last().copied().unwrap_or(0);
         if is_scrubbing && oldest >= keep.min(all.len() - 1) && !is_snapshot_due(&state, volume) {
             sleep(POLL_INTERVAL).await;

@@ -94,7 +94,8 @@ pub(crate) async fn yield_to_rollback(node: &Node, volume: &str, snapshot: &str)
     let manager = membership::manager(node).await?;
     let cancelled = manager.update_catalog(|edit| cancel_for_rollback(edit, volume, snapshot));
     cancelled.await?;
-    let (mut states, before) = (manager.consensus().state(), manager.consensus().latest());
+    let mut states = manager.consensus().state();
+    let before = manager.consensus().latest();
     drop(manager);
     let Some(start) = running_since(&before, volume) else { return Ok(()) };
     // A run ends only after the nodes have freed what it has deleted.
@@ -113,7 +114,8 @@ fn snapshot_name(volumes: &[(&str, &Volume)], id: &ScheduleId, start: Timestamp)
     let prefix = id.name.as_ref().map_or_else(|| "auto".to_owned(), |name| format!("auto-{name}"));
     let digits: String = date::date(start.0).chars().filter(char::is_ascii_digit).collect();
     let plain = format!("{prefix}-{}-{}", &digits[..8], &digits[8..]);
-    let (mut name, mut number) = (plain.clone(), 1);
+    let mut name = plain.clone();
+    let mut number = 1;
     while volumes.iter().any(|(_, record)| record.snapshots.contains_key(&name)) {
         number += 1;
         name = format!("{plain}-{number}");
@@ -149,7 +151,8 @@ async fn delete_old_snapshots(
 
 /// Measures the pools that will get a part of the snapshot. One that cannot be measured is left out.
 async fn measure_before(manager: &Manager, record: &Volume) -> Vec<PoolChange> {
-    let (state, mut all) = (manager.consensus().latest(), Vec::new());
+    let state = manager.consensus().latest();
+    let mut all = Vec::new();
     for (node, copy) in &record.copies {
         let pool = copy.disk.pool.as_ref().unwrap_or(&record.pool);
         if catalog::is_online(&state, node)
@@ -169,7 +172,8 @@ async fn measure_after(
     earlier: &[PoolChange],
     blocked: &BTreeSet<String>,
 ) -> Vec<PoolChange> {
-    let (state, mut all) = (manager.consensus().latest(), Vec::new());
+    let state = manager.consensus().latest();
+    let mut all = Vec::new();
     for change in earlier {
         let is_merge_blocked = blocked.contains(&change.node);
         if (is_merge_blocked || removals(&state, volumes).all(|it| it.node != change.node))
@@ -196,7 +200,8 @@ fn removals<'a>(state: &'a ClusterState, volumes: &'a [&str]) -> impl Iterator<I
 /// Returns the nodes that lack it.
 async fn wait_for_removals(node: &Node, volumes: &[&str]) -> Result<BTreeSet<String>, RequestError> {
     let mut states = membership::manager(node).await?.consensus().state();
-    let (deadline, mut blocked) = (Instant::now() + REMOVAL_TIMEOUT, BTreeSet::new());
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    let mut blocked = BTreeSet::new();
     while Instant::now() < deadline {
         let is_done = |state: &Arc<ClusterState>| removals(state, volumes).all(|it| blocked.contains(&it.node));
         if tokio::time::timeout(SHORTAGE_INTERVAL, async { states.wait_for(is_done).await.is_ok() }).await.is_ok() {

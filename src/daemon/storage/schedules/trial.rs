@@ -45,9 +45,12 @@ pub(crate) async fn run_on_copies(
 ) -> Result<Vec<Warning>, Error> {
     let state = manager.writable_state().await?;
     check_volume_mounts(&state.catalog, volume, directory)?;
-    let (keep, has_checks) = (schedule.keep, schedule.check_every_seconds.is_some());
+    let keep = schedule.keep;
+    let has_checks = schedule.check_every_seconds.is_some();
     let mut job = Job { resource: volume.into(), directory: directory.into(), keep, has_checks, ..Job::default() };
-    let (mut warnings, mut mounts, mut lines) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut warnings = Vec::new();
+    let mut mounts = Vec::new();
+    let mut lines = BTreeSet::new();
     for node in state.catalog.volume(volume)?.copies.keys() {
         if !catalog::is_online(&state, node) {
             warnings.push(Warning::BackupLocationUntried { node: node.clone() });

@@ -88,7 +88,8 @@ mod tests {
     async fn barrier_opens_only_for_parties_that_wait_together_at_one_stage() {
         let barriers = Barriers::default();
         let wait = |party: &str, stage, seconds| {
-            let (parties, limit) = (vec!["data".into(), "log".into()], Duration::from_secs(seconds));
+            let parties = vec!["data".into(), "log".into()];
+            let limit = Duration::from_secs(seconds);
             barriers.wait(Arrival { id: 1, stage, party: party.into(), parties, limit })
         };
         let (data, log) = tokio::join!(wait("data", Stage::Paused, 0), wait("log", Stage::Prepared, 0));

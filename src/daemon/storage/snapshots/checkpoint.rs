@@ -35,7 +35,8 @@ async fn create(node: &Node, volume: &str, disk: DiskId) -> Result<Timestamp, Sn
     let state = node.try_manager().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
     let snapshots = &state.catalog.volume(volume)?.snapshots;
     let found = snapshots.iter().find(|(_, it)| it.parts.values().any(|part| part.disk.id == disk));
-    let (name, at) = (found.ok_or(SnapshotError::Cancelled)?.0, clock::time_of_day().as_secs());
+    let name = found.ok_or(SnapshotError::Cancelled)?.0;
+    let at = clock::time_of_day().as_secs();
     let running = node.find(volume).ok_or(SnapshotError::NotRunning)?;
     running.command(Command::Checkpoint(named::checkpoint(name, at, true))).await?;
     Ok(Timestamp(at))

@@ -111,8 +111,10 @@ impl SnapshotChecksums {
             return Err(io::Error::other(TransferError::Cancelled));
         }
         let below = |end: u64| blocks.start..end.clamp(blocks.start, blocks.end);
-        let (copied, used) = (below(image.blocks()), below(disk.size.div_ceil(BLOCK_BYTES)));
-        let (mut entries, mut damaged) = (Entries::Zeroes, Vec::new());
+        let copied = below(image.blocks());
+        let used = below(disk.size.div_ceil(BLOCK_BYTES));
+        let mut entries = Entries::Zeroes;
+        let mut damaged = Vec::new();
         if !copied.is_empty() {
             entries = self.entries(copied.clone()).map_err(io::Error::other)?;
             mark_placeholders(&mut entries, &copied, disk.placeholders);

@@ -129,7 +129,8 @@ impl<'a> ChunkWriter<'a> {
     }
 
     pub(super) fn write(&mut self, chunk: &Chunk) -> io::Result<()> {
-        let (mut offset, data_start) = (chunk.offset, chunk.data_start());
+        let mut offset = chunk.offset;
+        let data_start = chunk.data_start();
         while offset < data_start && self.initial != InitialContents::Zeroes {
             offset = self.disk.next_data(offset).min(data_start);
             let length = (BLOCK_BYTES as u64).min(data_start - offset);
@@ -206,7 +207,8 @@ mod tests {
 
     /// Copies `source` to `target`, and returns the number of blocks written.
     fn transfer(source: &NamedTempFile, target: &NamedTempFile, initial: InitialContents) -> usize {
-        let (mut writer, mut offset) = (ChunkWriter::open(target.path(), initial, &|| Ok(())).unwrap(), 0);
+        let mut writer = ChunkWriter::open(target.path(), initial, &|| Ok(())).unwrap();
+        let mut offset = 0;
         while offset < SIZE {
             let chunk = Chunk::decode(&read(source, offset, SIZE).unwrap().encode(), offset, SIZE).unwrap();
             writer.write(&chunk).unwrap();
@@ -230,7 +232,8 @@ mod tests {
 
     #[test]
     fn hole_of_any_length_is_one_chunk_but_a_truncated_source_is_an_error() {
-        let (size, source) = (1 << 40, image(1 << 40, &[]));
+        let size = 1 << 40;
+        let source = image(1 << 40, &[]);
         assert_eq!(read(&source, 0, size).unwrap(), Chunk { offset: 0, zeroes: size, data: Vec::new() });
         assert!(read(&source, 0, size + 1).is_err() && read(&source, size, size).is_err());
     }
@@ -253,7 +256,8 @@ mod tests {
 
     #[test]
     fn writer_fails_if_the_disk_changes_a_block_or_its_caller_objects() {
-        let (target, is_full) = (image(32 * MIB, &[]), || Err(io::Error::from(ErrorKind::StorageFull)));
+        let target = image(32 * MIB, &[]);
+        let is_full = || Err(io::Error::from(ErrorKind::StorageFull));
         let mut writer = ChunkWriter::open(target.path(), InitialContents::Zeroes, &is_full).unwrap();
         writer.write(&Chunk { offset: 0, zeroes: 0, data: vec![1; 512] }).unwrap();
         target.as_file().write_all_at(&[2], 9).unwrap();

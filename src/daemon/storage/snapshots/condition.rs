@@ -36,10 +36,13 @@ impl Condition {
     /// The condition of a snapshot. With `scrubs`, an unread part starts its scrub, preferably that of `own_node`.
     pub(crate) async fn of(manager: &Weak<Manager>, own_node: &str, snapshot: &Snapshot, scrubs: bool) -> Self {
         let Some(state) = manager.upgrade().map(|it| it.consensus().latest()) else { return Self::Unreachable };
-        let (mut parts, mut best) = (Vec::from_iter(&snapshot.parts), Self::Damaged);
+        let mut parts = Vec::from_iter(&snapshot.parts);
+        let mut best = Self::Damaged;
         parts.sort_by_key(|(node, _)| *node != own_node);
         for (node, part) in parts {
-            let (volume, disk, version) = (part.disk.volume.clone(), part.disk.id, state.catalog.version);
+            let volume = part.disk.volume.clone();
+            let disk = part.disk.id;
+            let version = state.catalog.version;
             let question = Question::Condition { volume, disk, version, scrubs };
             let reply = match catalog::is_online(&state, node) {
                 true => ask_online(manager, node, &question, REPLY_TIMEOUT).await.ok(),

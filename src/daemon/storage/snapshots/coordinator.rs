@@ -73,7 +73,9 @@ struct Coordinator {
 
 impl Coordinator {
     async fn run(self) {
-        let (volume, id, node) = (self.volume.as_str(), self.id, self.node.name());
+        let volume = self.volume.as_str();
+        let id = self.id;
+        let node = self.node.name();
         let outcome = match self.begin().await {
             Ok((snapshot, epoch, version)) => self.take(&snapshot, version).await.map(|mut capture| {
                 capture.epoch = epoch;
@@ -185,7 +187,8 @@ impl Coordinator {
         let before = confirmed_status(running, |peer| parts.contains_key(peer)).await?;
         let mut failures = outdated_parts(&before, parts);
         parts.retain(|node, _| !failures.contains_key(node));
-        let (mut capture, tracking) = (Capture::default(), parts.first_key_value().filter(|_| snapshot.is_for_backup));
+        let mut capture = Capture::default();
+        let tracking = parts.first_key_value().filter(|_| snapshot.is_for_backup);
         if let Some((node, disk)) = tracking {
             capture.checkpoint_at = checkpoint::request(&self.manager, &self.volume, node, *disk).await;
         }
@@ -206,7 +209,9 @@ impl Coordinator {
     ) -> BTreeMap<String, SnapshotError> {
         let mut calls = JoinSet::new();
         for (node, disk) in parts {
-            let (manager, node, question) = (self.manager.clone(), node.clone(), question(*disk));
+            let manager = self.manager.clone();
+            let node = node.clone();
+            let question = question(*disk);
             let volume = self.volume.clone();
             calls.spawn(boxed(async move {
                 ask(&manager, &volume, &node, &question, limit).await.err().map(|reason| (node, reason))

@@ -90,7 +90,9 @@ pub(super) async fn measure(
     disk.id = part.unwrap_or_default();
     disk.volume = volume.clone();
     disk.pool = Some(name.clone());
-    let (pool, size, has_checksums) = (pool_of(&node, &state, &disk)?, record.size, record.has_checksums());
+    let pool = pool_of(&node, &state, &disk)?;
+    let size = record.size;
+    let has_checksums = record.has_checksums();
     let running = node.find(&volume);
     let (cost, parent) = blocking(move || {
         let measure = || -> Result<_, PoolError> {

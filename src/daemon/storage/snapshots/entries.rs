@@ -18,7 +18,8 @@ pub(super) const ENTRIES_MAX: u64 = 1 << 16;
 pub(super) const NO_TABLE: Entries = Entries::Listed(Vec::new());
 
 pub(super) fn encode(first: u64, entries: &Entries) -> Vec<u8> {
-    let (list, mut bytes) = (if let Entries::Listed(list) = entries { &list[..] } else { &[] }, Vec::new());
+    let list = if let Entries::Listed(list) = entries { &list[..] } else { &[] };
+    let mut bytes = Vec::new();
     bytes.extend(list.iter().copied().flat_map(encode_entry));
     bytes.push(u8::from(*entries == Entries::Zeroes));
     bytes.extend(first.to_be_bytes());

@@ -25,7 +25,9 @@ impl Exported {
         let Some(running) = node.find(name).as_ref().map(Arc::downgrade) else { return };
         let disks: Vec<DiskId> = ready_parts(state, name, node.name()).map(|(.., disk)| disk.id).collect();
         if disks != previous.filter(|(known, _)| known.ptr_eq(&running)).unwrap_or_default().1 {
-            let (node, name, version) = (Arc::clone(node), name.to_owned(), state.catalog.version);
+            let node = Arc::clone(node);
+            let name = name.to_owned();
+            let version = state.catalog.version;
             // It fails only if the resource or the manager has stopped.
             spawn(async move { update(&node, &name, version).await });
         }

@@ -58,7 +58,8 @@ impl Fetcher {
     /// The online parts, best first: this node's own, then those of its site, with the Primary's last. A node that has lost
     /// its copy comes after all others, because its pool may hang.
     pub(super) fn sources(&self, manager: &Manager, state: &ClusterState, snapshot: &Snapshot) -> VecDeque<Source> {
-        let (own, primary) = (self.node.name(), catalog::holder(state, &self.volume));
+        let own = self.node.name();
+        let primary = catalog::holder(state, &self.volume);
         let site = |node: &str| catalog::copy_set(state, &self.volume).and_then(|set| set.site_of(node));
         let online = snapshot.parts.iter().filter(|(node, _)| catalog::is_online(state, node));
         let mut sources = Vec::from_iter(online.map(|(node, part)| Source {
@@ -79,7 +80,8 @@ impl Fetcher {
         queue: mpsc::Sender<Fetched>,
         set_percent: &(dyn Fn(u8) + Sync),
     ) -> Result<(), TransferError> {
-        let (mut offset, mut placeholders) = (0, 0);
+        let mut offset = 0;
+        let mut placeholders = 0;
         while offset < size && !queue.is_closed() {
             let fetched = self.read_any(&mut sources, offset, size, placeholders < PLACEHOLDERS_MAX).await?;
             offset = fetched.chunk.end();
@@ -99,7 +101,8 @@ impl Fetcher {
         size: u64,
         may_skip: bool,
     ) -> Result<Fetched, TransferError> {
-        let (mut failures, mut has_bad_sector) = (0, false);
+        let mut failures = 0;
+        let mut has_bad_sector = false;
         loop {
             let source = sources.front_mut().ok_or(TransferError::NoSource)?;
             let error = match self.read(source, offset, size).await {
@@ -125,7 +128,8 @@ impl Fetcher {
     }
 
     async fn is_unreadable(&self, source: &mut Source, offset: u64) -> bool {
-        let (volume, disk) = (self.volume.clone(), source.disk);
+        let volume = self.volume.clone();
+        let disk = source.disk;
         if source.node == self.node.name() {
             return self
                 .read_locally(move |node| Ok(is_unreadable(node, &volume, disk, offset)))
@@ -136,7 +140,8 @@ impl Fetcher {
     }
 
     pub(super) async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
-        let (volume, disk) = (self.volume.clone(), source.disk);
+        let volume = self.volume.clone();
+        let disk = source.disk;
         if source.node == self.node.name() {
             return self.read_locally(move |node| read_part(node, &volume, disk, offset)).await;
         }
@@ -146,7 +151,8 @@ impl Fetcher {
 
     /// Returns the checksums of `blocks`. They are empty if the part has no table.
     pub(super) async fn read_entries(&self, source: &mut Source, blocks: Range<u64>) -> Result<Entries, TransferError> {
-        let (volume, disk) = (self.volume.clone(), source.disk);
+        let volume = self.volume.clone();
+        let disk = source.disk;
         if source.node == self.node.name() {
             return self.read_locally(move |node| local_entries(node, &volume, disk, blocks)).await;
         }
@@ -203,8 +209,10 @@ impl Download {
         let has_part = |snapshot: &&Snapshot| snapshot.disks().any(|(_, disk)| disk.id == part.id);
         let snapshot = snapshots_of(state, &part.volume).find(has_part).ok_or(TransferError::NoSource)?;
         let fetcher = Fetcher { node: Arc::clone(node), volume: part.volume.clone() };
-        let (sources, size) = (fetcher.sources(manager, state, snapshot), snapshot.size);
-        let ((queue, chunks), (report, failure)) = (mpsc::channel(QUEUE_MAX), oneshot::channel());
+        let sources = fetcher.sources(manager, state, snapshot);
+        let size = snapshot.size;
+        let (queue, chunks) = mpsc::channel(QUEUE_MAX);
+        let (report, failure) = oneshot::channel();
         spawn(async move {
             if let Err(error) = fetcher.fetch(sources, size, queue, &|_| {}).await {
                 // A writer that has ended has an error of its own.
@@ -227,7 +235,8 @@ impl Download {
         let initial = if usage.reads_zeroes { InitialContents::Zeroes } else { InitialContents::Undefined };
         let has_room = || if usage.is_thin { check_room(pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
         let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
-        let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room).map_err(failed)?, 0);
+        let mut writer = ChunkWriter::open(path, initial, &has_room).map_err(failed)?;
+        let mut offset = 0;
         let mut placeholders = Vec::new();
         while offset < self.size {
             let Some(Fetched { chunk, placeholder }) = self.chunks.blocking_recv() else {

@@ -116,7 +116,8 @@ impl FrozenMount {
 
 /// The state in which another attachment than `id` is the writer. `None` if there is none within [`HANDOVER_TIMEOUT`].
 async fn state_after_replacement(node: &Node, volume: &str, id: u64) -> Option<Arc<ClusterState>> {
-    let (manager, volume) = (Arc::downgrade(&node.try_manager()?), volume.to_owned());
+    let manager = Arc::downgrade(&node.try_manager()?);
+    let volume = volume.to_owned();
     let is_replaced = move |state: &ClusterState| catalog::attachment(state, &volume).is_some_and(|it| it.id != id);
     tokio::time::timeout(HANDOVER_TIMEOUT, wait_for_state(&manager, is_replaced)).await.ok()?
 }

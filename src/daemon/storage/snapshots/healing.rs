@@ -81,7 +81,8 @@ fn log_failure(disk: &Disk, result: Result<(), TransferError>) {
 fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), TransferError> {
     let (disk, size) = ready_part(node, &disk.volume, disk.id)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
-    let (mut image, mut damaged) = (part_table::open(node, &disk, size).map_err(failed)?, Vec::new());
+    let mut image = part_table::open(node, &disk, size).map_err(failed)?;
+    let mut damaged = Vec::new();
     for run in blocks.chunk_by(|one, next| one + 1 == *next) {
         damaged.extend(image.check(run[0]..run[0] + run.len() as u64).map_err(failed)?);
     }
@@ -97,7 +98,8 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
             Err(error) => tracing::warn!(resource = disk.volume, "cannot heal a snapshot: {error}"),
         }
     }
-    let (bad, healed) = (Vec::from_iter(left.iter().map(|it| it.block)), damaged.len() - left.len());
+    let bad = Vec::from_iter(left.iter().map(|it| it.block));
+    let healed = damaged.len() - left.len();
     let news = scrub_records::change(node, disk.id, |record| record.on_checked(blocks, &bad, healed as u64));
     scrub_records::save(node);
     let Some(snapshot) = snapshot_name(node, &disk) else { return Ok(()) };

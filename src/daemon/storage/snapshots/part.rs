@@ -76,7 +76,9 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     crash_point("snapshot:built");
     // A thin snapshot is not active yet. The scrub records its table.
     if outcome.is_ok() && task.pool.may_have_layers() {
-        let (node, disk, size) = (Arc::clone(&node), task.disk.clone(), task.bytes);
+        let node = Arc::clone(&node);
+        let disk = task.disk.clone();
+        let size = task.bytes;
         let _ = spawn_blocking(move || drop(super::part_table::open_and_record(&node, &disk, size))).await;
     }
     // Only the coordinator knows whether the part is of the right instant.
@@ -101,7 +103,8 @@ impl BusyMark {
         if parts.contains_key(&disk) {
             return None;
         }
-        let ((sender, receiver), copied) = (oneshot::channel(), Arc::<AtomicU64>::default());
+        let (sender, receiver) = oneshot::channel();
+        let copied = Arc::<AtomicU64>::default();
         parts.insert(disk, PartEntry { capture: Some(sender), copied: Arc::clone(&copied) });
         Some((Self(Arc::clone(node), disk), receiver, copied))
     }
@@ -195,7 +198,8 @@ impl PartTask {
             }
             if let Some(free) = usage.bulk_room().filter(|_| self.pool.is_directory()) {
                 // The pool reserves nothing for the copy, and must not be filled by it.
-                let (name, path) = (self.disk.pool.clone().unwrap_or_default(), self.origin.path.clone());
+                let name = self.disk.pool.clone().unwrap_or_default();
+                let path = self.origin.path.clone();
                 let needed = blocking(move || flush(Path::new(&path))).await?;
                 if free < needed {
                     return Err(SnapshotError::NoRoom { name, free, needed });
@@ -209,7 +213,9 @@ impl PartTask {
             close_checksums(&self.running).await?;
             self.wait_for_capture(calls).await?;
             close_checksums(&self.running).await?;
-            let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
+            let pool = self.pool.clone();
+            let origin = self.origin.clone();
+            let disk = self.disk.clone();
             return blocking(move || pool.snapshot(&origin, &disk)).await;
         }
         let path = self.copy(calls, copied, usage.reads_zeroes, true).await?;
@@ -233,7 +239,9 @@ impl PartTask {
         let (allocated, partial) = oneshot::channel();
         let (filled, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
         let has_table = self.has_table().await?;
-        let (pool, disk, size) = (self.pool.clone(), self.disk.clone(), self.bytes);
+        let pool = self.pool.clone();
+        let disk = self.disk.clone();
+        let size = self.bytes;
         let origin = self.origin.clone();
         let built = blocking(move || {
             let contents = if may_clone { Contents::ForCloning(&origin) } else { Contents::Blank };
@@ -267,7 +275,9 @@ impl PartTask {
             return Ok(None);
         }
         let has_table = self.has_table().await?;
-        let (node, pool, disk) = (Arc::clone(node), self.pool.clone(), self.disk.clone());
+        let node = Arc::clone(node);
+        let pool = self.pool.clone();
+        let disk = self.disk.clone();
         Ok(spawn_blocking(move || parents::choose(&node, &pool, &disk, has_table)).await?)
     }
 
@@ -282,9 +292,12 @@ impl PartTask {
         let (created, empty) = oneshot::channel();
         let (filled, full) = std::sync::mpsc::channel::<LayerBuilder>();
         let (ended, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
-        let (pool, disk, size) = (self.pool.clone(), self.disk.clone(), self.bytes);
+        let pool = self.pool.clone();
+        let disk = self.disk.clone();
+        let size = self.bytes;
         let built = blocking(move || {
-            let (_pin, path) = (pin, pool.image_path(&disk)?);
+            let _pin = pin;
+            let path = pool.image_path(&disk)?;
             let mut inputs = Some((chain, created));
             pool.build_layer(&disk, &mut |file| {
                 let (parent, created) = inputs.take().ok_or(SnapshotError::Cancelled)?;
@@ -316,7 +329,8 @@ impl PartTask {
         takes_room: bool,
     ) -> Result<(), SnapshotError> {
         self.wait_for_capture(calls).await?;
-        let ((begun, beginning), (finished, end)) = (engine_reply(), engine_reply());
+        let (begun, beginning) = engine_reply();
+        let (finished, end) = engine_reply();
         let request = |request| self.running.request_snapshot(request).map_err(SnapshotError::Resource);
         begin(begun, finished)?;
         beginning.await?;
@@ -336,7 +350,8 @@ impl PartTask {
 pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsage) -> Result<(), SnapshotError> {
     let name = origin.pool.clone().unwrap_or_default();
     // After a reflink, overwriting the volume takes as much new space as the volume has data.
-    let (path, is_thin) = (origin.path.clone(), usage.is_thin);
+    let path = origin.path.clone();
+    let is_thin = usage.is_thin;
     let needed = blocking(move || flush(Path::new(&path)).map(|data| if is_thin { 1 } else { data })).await?;
     if usage.free < needed {
         return Err(match is_thin {

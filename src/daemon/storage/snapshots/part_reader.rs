@@ -133,7 +133,8 @@ impl PartReader {
     /// Asks the parts after the first `skipped` until the `entries` of `blocks` are complete. Returns whether one has
     /// sent entries.
     pub(super) fn complete(&self, skipped: usize, blocks: &Range<u64>, entries: &mut [Entry]) -> bool {
-        let (silent, mut has_received) = (&self.fetcher.node.snapshots.silent_parts, false);
+        let silent = &self.fetcher.node.snapshots.silent_parts;
+        let mut has_received = false;
         silent.lock().retain(|_, since| since.elapsed() < SILENT_TIME);
         for part in self.parts.iter().skip(skipped) {
             if Entries::are_complete(entries) || silent.lock().contains_key(&part.disk) {
@@ -154,7 +155,8 @@ impl PartReader {
     }
 
     fn entries_of(&self, part: &Part, blocks: Range<u64>) -> Result<Entries, TransferError> {
-        let (fetcher, source) = (Arc::clone(&self.fetcher), Arc::clone(&part.source));
+        let fetcher = Arc::clone(&self.fetcher);
+        let source = Arc::clone(&part.source);
         wait(&self.runtime, async move { fetcher.read_entries(&mut *source.lock().await, blocks).await })
     }
 
@@ -207,8 +209,10 @@ impl PartReader {
         // A part that hangs must not cost its timeout for every block.
         for part in self.parts.iter_mut().filter(|part| part.failures < 2) {
             if part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range)).is_none() {
-                let (fetcher, source) = (Arc::clone(&self.fetcher), Arc::clone(&part.source));
-                let (offset, size) = (range.start, self.size);
+                let fetcher = Arc::clone(&self.fetcher);
+                let source = Arc::clone(&part.source);
+                let offset = range.start;
+                let size = self.size;
                 let read = async move { fetcher.read(&mut *source.lock().await, offset, size).await };
                 let read = wait(&self.runtime, read);
                 part.failures = if read.as_ref().is_err_and(|error| !error.is_reply()) { part.failures + 1 } else { 0 };
@@ -238,7 +242,8 @@ fn wait<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = Result<T, TransferError>> + Send + 'static,
 ) -> Result<T, TransferError> {
-    let ((sender, result), _context) = (oneshot::channel(), runtime.enter());
+    let (sender, result) = oneshot::channel();
+    let _context = runtime.enter();
     spawn(async move { drop(sender.send(work.await)) });
     result.blocking_recv().unwrap_or(Err(TransferError::Cancelled))
 }

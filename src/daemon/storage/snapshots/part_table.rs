@@ -130,7 +130,8 @@ pub(super) fn recover(node: &Arc<Node>, disk: &Disk) -> Result<(), TransferError
     }
     let failed = |source| TransferError::Table { path: disk.path.clone(), source };
     let (_, size) = ready_part(node, &disk.volume, disk.id)?;
-    let (mut image, mut results) = (open(node, disk, size).map_err(failed)?, Vec::new());
+    let mut image = open(node, disk, size).map_err(failed)?;
+    let mut results = Vec::new();
     // The table is in the image, which only its own snapshot can rewrite.
     if let Some(Ok((owner, size))) =
         image.chain().ancestors().pop().map(|id| ready_part(node, &disk.volume, DiskId(id)))

@@ -63,7 +63,9 @@ impl PartsTask {
     async fn run_once(&mut self) -> Option<Duration> {
         let state = self.manager.upgrade()?.current_state()?;
         let volume = state.catalog.volumes.get(&self.name)?;
-        let (node, shared, name) = (Arc::clone(&self.node), Arc::clone(&state), self.name.clone());
+        let node = Arc::clone(&self.node);
+        let shared = Arc::clone(&state);
+        let name = self.name.clone();
         let presence = spawn_blocking(move || find_disks(&node, &shared, &shared.catalog.volumes[&name])).await.ok()?;
         let changes = catalog::due_part_changes(&state, &self.name, self.node.name(), &presence);
         if !changes.is_empty() {
@@ -87,7 +89,8 @@ impl PartsTask {
 
     /// A committed change wakes the task again at once.
     async fn commit_changes(&self, presence: &PartPresence) -> Option<Duration> {
-        let (manager, volume) = (self.manager.upgrade()?, &self.name);
+        let manager = self.manager.upgrade()?;
+        let volume = &self.name;
         self.set_problem(None);
         let change = |edit: &mut Edit<'_>| {
             catalog::change_parts(edit, volume, self.node.name(), presence);
@@ -99,7 +102,8 @@ impl PartsTask {
     /// Whether the copy is in its pool and has its data. Its resync gets the bandwidth and the space first, and without its disk the
     /// pool `default`, which has no marker file, may be an empty mount point.
     fn may_receive(&self, state: &ClusterState, volume: &Volume, presence: &PartPresence) -> bool {
-        let (name, node) = (&self.name, self.node.name());
+        let name = &self.name;
+        let node = self.node.name();
         let has_data =
             if catalog::is_asynchronous(state, name, node) { catalog::is_filled } else { catalog::is_in_sync };
         has_data(state, name, node)
@@ -107,7 +111,8 @@ impl PartsTask {
     }
 
     async fn transfer(&mut self, snapshot: &str, disk: &Disk) {
-        let (volume, started_at) = (&self.name, Instant::now());
+        let volume = &self.name;
+        let started_at = Instant::now();
         let result = Transfer { node: &self.node, manager: &self.manager, volume, disk }.run().await;
         let delay = match result {
             Err(

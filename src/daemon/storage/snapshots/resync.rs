@@ -19,7 +19,8 @@ use crate::storage::pools::PoolStorage;
 
 /// Returns the hook for this node's resources.
 pub(crate) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
-    let (node, runtime) = (Arc::downgrade(node), tokio::runtime::Handle::current());
+    let node = Arc::downgrade(node);
+    let runtime = tokio::runtime::Handle::current();
     ResyncHook(Arc::new(move |ResyncEvent { resource, has_finished, done }: ResyncEvent| {
         let Some(node) = node.upgrade() else { return };
         let _context = runtime.enter();
@@ -70,7 +71,8 @@ pub(crate) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
 }
 
 async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(), SnapshotError> {
-    let (state, own) = (manager.consensus().latest(), node.name());
+    let state = manager.consensus().latest();
+    let own = node.name();
     let copy = state.catalog.volumes.get(volume).and_then(|entry| entry.copies.get(own));
     let Some(copy) = copy.filter(|_| catalog::due_resync_snapshot(&state, volume, own).is_some()) else {
         return Ok(());
@@ -89,7 +91,8 @@ async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(
     let mut disk = Disk::default();
     disk.id = DiskId(random_u64().map_err(|error| SnapshotError::Random { error })?);
     (disk.volume, disk.pool) = (volume.to_owned(), origin.pool.clone());
-    let (id, _busy) = (disk.id, BusyMark::set(node, disk.id));
+    let id = disk.id;
+    let _busy = BusyMark::set(node, disk.id);
     let begin = |edit: &mut Edit<'_>| catalog::begin_resync_snapshot(edit, volume, own, &disk);
     let begun = manager.update_catalog(begin).await;
     let weak = Arc::downgrade(&manager);

@@ -71,7 +71,8 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
     let Some(loading) = node.upgrade() else { return };
     // After a failure, the first scrub of a part loads them.
     let _ = spawn_blocking(move || scrub_records::load(&loading)).await;
-    let (mut scrubber, mut ending) = (Scrubber::default(), states.clone());
+    let mut scrubber = Scrubber::default();
+    let mut ending = states.clone();
     let work = async {
         while let Some(node) = node.upgrade() {
             let state = states.current_and_update();
@@ -99,7 +100,8 @@ impl Scrubber {
         self.failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
         self.tried.retain(|disk, _| scrub_records::of(node, *disk).is_damaged());
         let inspected = std::mem::take(&mut self.inspected);
-        let (mut pause, mut parts) = (RETRY_DELAY, BTreeSet::new());
+        let mut pause = RETRY_DELAY;
+        let mut parts = BTreeSet::new();
         for (name, volume) in state.catalog.volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
             let options = checksum_options(volume);
             let mut own = Vec::from_iter(ready_parts(state, name, node.name()));
@@ -176,7 +178,8 @@ fn record_table(node: &Arc<Node>, disk: &Disk) {
 
 /// Returns `None` if a step has failed.
 async fn scrub_for_a_turn(node: &Arc<Node>, disk: &Disk, rate: Option<u64>) -> Option<()> {
-    let (turn, mut is_finished) = (Instant::now(), false);
+    let turn = Instant::now();
+    let mut is_finished = false;
     while !is_finished && turn.elapsed() < TURN_TIME {
         let began = Instant::now();
         // With a rate, a step takes a second at most.
@@ -207,7 +210,9 @@ pub(super) async fn on_part<T: Send + 'static>(
     if node.snapshots.parts.lock().contains_key(&disk.id) {
         sleep(SEARCH_INTERVAL_MIN).await;
     }
-    let ((busy, ..), node, disk) = (BusyMark::set(node, disk.id)?, Arc::clone(node), disk.clone());
+    let (busy, ..) = BusyMark::set(node, disk.id)?;
+    let node = Arc::clone(node);
+    let disk = disk.clone();
     let task = spawn_blocking(move || {
         let _busy = busy;
         work(&node, &disk)

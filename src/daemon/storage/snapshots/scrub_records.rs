@@ -154,7 +154,8 @@ pub(super) fn save(node: &Node) {
         let disks: BTreeSet<String> = state.catalog.disks().map(|(_, disk)| disk.id.to_string()).collect();
         node.snapshots.scrubs.records.lock().retain(|disk, _| disks.contains(disk));
     }
-    let (path, records) = (node.state_dir().join(FILE), node.snapshots.scrubs.records.lock().clone());
+    let path = node.state_dir().join(FILE);
+    let records = node.snapshots.scrubs.records.lock().clone();
     if records != *saved {
         match write_file(&path, &records) {
             Ok(()) => *saved = records,

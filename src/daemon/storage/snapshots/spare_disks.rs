@@ -65,7 +65,8 @@ impl PartCheck {
         node: &str,
         is_wanted: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<PartDamage>, SnapshotError> {
-        let (mut total, mut first) = (PartDamage::default(), 0);
+        let mut total = PartDamage::default();
+        let mut first = 0;
         while is_wanted() {
             let question = Question::CheckPart { check: self.clone(), first };
             let (damage, next): StepReply = ask_online(manager, node, &question, STEP_TIMEOUT).await?;
@@ -85,9 +86,13 @@ impl PartCheck {
     }
 
     async fn step(self, node: Arc<Node>, first: u64) -> Result<StepReply, TransferError> {
-        let (own, volume, part) = (Arc::clone(&node), self.volume.clone(), self.part);
+        let own = Arc::clone(&node);
+        let volume = self.volume.clone();
+        let part = self.part;
         let (disk, size) = spawn_blocking(move || ready_part(&own, &volume, part)).await??;
-        let (all, own, part) = (size.div_ceil(BLOCK_BYTES), Arc::clone(&node), disk.clone());
+        let all = size.div_ceil(BLOCK_BYTES);
+        let own = Arc::clone(&node);
+        let part = disk.clone();
         let blocks = first.min(all)..all.min(first.saturating_add(STEP_BLOCKS));
         let next = Some(blocks.end).filter(|end| *end < all);
         let failed = |source| TransferError::Read { path: disk.path.clone(), source };
@@ -98,15 +103,16 @@ impl PartCheck {
         if damaged.is_empty() {
             return Ok((PartDamage { blocks: 0, needs_spares }, next));
         }
-        let (candidates, part) = (self.read_spares(&node, &damaged).await, disk.clone());
+        let candidates = self.read_spares(&node, &damaged).await;
+        let part = disk.clone();
         let left = spawn_blocking(move || self.heal(&node, (&part, size), &damaged, &candidates)).await?;
         let left = left.map_err(failed)?;
         Ok((PartDamage { needs_spares: needs_spares || left.needs_spares, ..left }, next))
     }
 
     async fn read_spares(&self, node: &Node, blocks: &[u64]) -> Candidates {
-        let (manager, mut found) =
-            (node.try_manager().as_ref().map(Arc::downgrade).unwrap_or_default(), Candidates::new());
+        let manager = node.try_manager().as_ref().map(Arc::downgrade).unwrap_or_default();
+        let mut found = Candidates::new();
         for (host, disk) in &self.spares {
             for &block in blocks {
                 match ask_online(&manager, host, &Question::ReadSpare { disk: *disk, block }, BLOCK_TIMEOUT).await {
@@ -128,7 +134,8 @@ impl PartCheck {
         blocks: &[u64],
         candidates: &Candidates,
     ) -> io::Result<PartDamage> {
-        let (mut image, mut lacking) = (part_table::open(node, disk, size)?, BTreeSet::new());
+        let mut image = part_table::open(node, disk, size)?;
+        let mut lacking = BTreeSet::new();
         let span = blocks[0]..blocks[blocks.len() - 1] + 1;
         let mut find = |range: Range<u64>, expected: u32| {
             let replies = candidates.get(&range.start)?;
@@ -142,7 +149,8 @@ impl PartCheck {
         if let Some(first) = damaged.first() {
             let count = damaged.len() - image.repair(&damaged, &mut find)?.len();
             if scrub_records::change(node, disk.id, |it| it.on_checked(&[], &[], count as u64)).has_first_healed {
-                let (snapshot, offset) = (&self.snapshot, first.offset());
+                let snapshot = &self.snapshot;
+                let offset = first.offset();
                 let detail = format!("{count} in the snapshot {snapshot}, from byte {offset} on");
                 node.storage_reports.add(EventKind::BlocksHealed, &self.volume, node.name(), &detail);
             }

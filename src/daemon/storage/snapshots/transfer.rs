@@ -206,7 +206,8 @@ impl Transfer<'_> {
         let fetcher = Fetcher { node: Arc::clone(self.node), volume: self.volume.to_owned() };
         let sources = fetcher.sources(&manager, &state, snapshot);
         drop(manager);
-        let (pool, base) = (pool_of(self.node, &state, self.disk)?, self.nearest_part(&state, snapshot));
+        let pool = pool_of(self.node, &state, self.disk)?;
+        let base = self.nearest_part(&state, snapshot);
         let target = Target {
             node: Arc::clone(self.node),
             pool,
@@ -250,7 +251,9 @@ struct Target {
 
 impl Target {
     fn build(self, mut chunks: mpsc::Receiver<Fetched>) -> Result<String, TransferError> {
-        let (mut first, mut usage, mut checksums) = (None, PoolUsage::default(), None);
+        let mut first = None;
+        let mut usage = PoolUsage::default();
+        let mut checksums = None;
         if !self.pool.exists(&self.disk)? {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
@@ -276,7 +279,8 @@ impl Target {
             || if usage.is_thin { check_room(&self.pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
         let mut fill = |path: &Path| -> io::Result<Vec<u64>> {
             let mut placeholders = Vec::new();
-            let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room)?, 0);
+            let mut writer = ChunkWriter::open(path, initial, &has_room)?;
+            let mut offset = 0;
             while offset < self.size {
                 let Fetched { chunk, placeholder } =
                     first.take().or_else(|| chunks.blocking_recv()).ok_or(io::ErrorKind::Interrupted)?;
@@ -287,7 +291,8 @@ impl Target {
             }
             writer.flush().map(|()| placeholders)
         };
-        let (size, bytes) = (self.size, part_bytes(self.size, checksums.is_some()));
+        let size = self.size;
+        let bytes = part_bytes(self.size, checksums.is_some());
         let mut prepare = |path: &Path| -> Result<(), TransferError> {
             let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
             let placeholders = &fill(path).map_err(failed)?;

@@ -60,9 +60,12 @@ pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink)
     let mut snapshots = Vec::from_iter(&record.snapshots);
     snapshots.sort_by_key(|(_, snapshot)| snapshot.order());
     for (name, snapshot) in snapshots {
-        let (target, mut checks) = (format!("{volume}@{name}"), JoinSet::new());
+        let target = format!("{volume}@{name}");
+        let mut checks = JoinSet::new();
         for (host, part) in snapshot.parts.iter().filter(|(_, part)| part.is_ready) {
-            let (manager, host, disk) = (manager.clone(), host.clone(), part.disk.clone());
+            let manager = manager.clone();
+            let host = host.clone();
+            let disk = part.disk.clone();
             checks.spawn(boxed(async move { (verify_part(&manager, &host, &disk).await, host) }));
         }
         let mut results = with_progress(checks.join_all(), format!("verify of the snapshot {target}"), out).await;
@@ -98,7 +101,8 @@ async fn verify_part(manager: &Weak<Manager>, host: &str, disk: &Disk) -> Result
     if manager.upgrade().is_some_and(|it| !catalog::is_online(&it.consensus().latest(), host)) {
         return Err(SnapshotError::Offline { node: host.into() });
     }
-    let (mut block, mut healed) = (0, 0);
+    let mut block = 0;
+    let mut healed = 0;
     loop {
         let question = Question::Verify { volume: disk.volume.clone(), disk: disk.id, block };
         // The step may have to wait for one of a scrub.
@@ -148,7 +152,8 @@ pub(super) async fn serve(node: Arc<Node>, volume: String, disk: DiskId, block: 
 
 /// Checks a part from `block` on, for about `STEP_TIME`. It blocks.
 fn step(node: &Arc<Node>, disk: &Disk, mut block: u64) -> Result<StepReply, TransferError> {
-    let (began, healed_before) = (Instant::now(), scrub_records::of(node, disk.id).healed);
+    let began = Instant::now();
+    let healed_before = scrub_records::of(node, disk.id).healed;
     let outcome = loop {
         match scrub::check(node, disk, block, STEP_BLOCKS)? {
             Checked::Until(next) if began.elapsed() < STEP_TIME => block = next,

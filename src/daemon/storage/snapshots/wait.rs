@@ -57,7 +57,8 @@ pub(crate) async fn wait_until_finished(
 ) -> Result<(Arc<ClusterState>, Snapshot), Error> {
     crash_point("command:planned");
     let mut states = membership::manager(node).await?.consensus().state();
-    let (mut progress_at, mut quorum_at) = (Instant::now() + PROGRESS_INTERVAL, Instant::now());
+    let mut progress_at = Instant::now() + PROGRESS_INTERVAL;
+    let mut quorum_at = Instant::now();
     out.set_waiting_for(format!("the snapshot {volume}@{name}"));
     loop {
         let state = states.current_and_update();

@@ -35,7 +35,8 @@ pub(super) async fn prepare(
     if disk.is_unbuilt() {
         return Ok(StepResult::Built { path: build_empty(task, state, disk, size).await? });
     }
-    let (state_dir, minor) = (task.node.state_dir().to_owned(), own_minor(task, state)?);
+    let state_dir = task.node.state_dir().to_owned();
+    let minor = own_minor(task, state)?;
     let bytes = disk_bytes(size, task.has_checksums(state));
     let extend = move |pool: &PoolStorage, disk: &Disk| -> Result<(), VolumeError> {
         pool.activate(disk)?;
@@ -118,7 +119,8 @@ pub(super) async fn repeat_missed_growth(task: &VolumeTask, state: &ClusterState
 /// Connects again when the last unprepared host has been prepared. That host may have kept the volume running with its old
 /// size, data or rules, and a replica that refuses its peer stays StandAlone.
 pub(super) async fn reconnect_prepared_hosts(task: &VolumeTask, state: &ClusterState) -> Result<(), VolumeError> {
-    let (awaiting, name) = (&task.node.volumes.awaiting_hosts, &task.name);
+    let awaiting = &task.node.volumes.awaiting_hosts;
+    let name = &task.name;
     if state.catalog.volumes.get(name).is_some_and(|it| it.hosts().any(|(node, _)| it.is_unprepared(node))) {
         awaiting.lock().insert(name.clone());
         return Ok(());

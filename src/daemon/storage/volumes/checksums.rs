@@ -98,7 +98,9 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
         return await_automatic_table(&running, task).await;
     }
     if let Some(path) = volume.options.get(CHECKSUM_DISK_OPTION).filter(|_| copy.disk.pool.is_none()) {
-        let (path, name, node) = (path.clone(), task.name.clone(), task.node.name().to_owned());
+        let path = path.clone();
+        let name = task.name.clone();
+        let node = task.node.name().to_owned();
         return Err(VolumeError::ChecksumDiskUnused { path, name, node }.into());
     }
     steps::require_responsive_pool(&task.node, state, &copy.disk).await.map_err(PoolError::from)?;

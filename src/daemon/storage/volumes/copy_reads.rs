@@ -55,7 +55,8 @@ impl CopyRead {
     /// Returns true once the copy has been read without an error, and false until then.
     pub(crate) async fn serve(self, node: Arc<Node>) -> Result<bool, Error> {
         let state = node.try_manager().map(|manager| manager.consensus().latest()).unwrap_or_default();
-        let (catalog, Self { volume: name, discarded }) = (&state.catalog, self);
+        let catalog = &state.catalog;
+        let Self { volume: name, discarded } = self;
         let volume = catalog.volume(&name)?;
         let Some(copy) = volume.copies.get(node.name()).filter(|_| catalog.tombstones.contains_key(&discarded)) else {
             return Ok(false);
@@ -89,7 +90,9 @@ impl Reader {
     async fn run(self, reply: watch::Sender<Result<bool, Error>>) {
         let began = Instant::now();
         let result = self.read().await.map_err(|error| Error::new(error.to_string()));
-        let (is_intact, node, key) = (result == Ok(true), Arc::downgrade(&self.node), (self.discarded, self.disk.id));
+        let is_intact = result == Ok(true);
+        let node = Arc::downgrade(&self.node);
+        let key = (self.discarded, self.disk.id);
         drop((self, reply.send(result)));
         if !is_intact {
             sleep((began.elapsed() * RETRY_FACTOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)).await;
@@ -113,7 +116,8 @@ impl Reader {
             if !self.is_needed() {
                 return Ok(false);
             }
-            let (path, range) = (self.disk.path.clone(), start..self.size.min(start + STEP_BYTES));
+            let path = self.disk.path.clone();
+            let range = start..self.size.min(start + STEP_BYTES);
             blocking(move || read_uncached(&path, range).map_err(|error| VolumeError::Find { path, error })).await?;
         }
         Ok(true)

@@ -97,7 +97,8 @@ pub(crate) fn check_address_family(
     volume: &Volume,
     request: &NewCopy,
 ) -> Result<(), Error> {
-    let (node, hosts) = (&request.node, volume.hosts().map(|(node, copy)| (node, copy.address)));
+    let hosts = volume.hosts().map(|(node, copy)| (node, copy.address));
+    let node = &request.node;
     match common_family(state, hosts.chain([(node, request.address)])) {
         Some(_) => Ok(()),
         None => Err(Error::usage(format!(
@@ -488,7 +489,8 @@ mod tests {
     #[test]
     fn definition_has_the_size_disks_and_options_of_the_volume() {
         let resource = resolved(&volume(&[("ping-int", "7"), ("rate", "9M"), ("rate", "")]).unwrap(), PAIR);
-        let (disk, peer) = (&resource.volumes[0], &resource.peers[0]);
+        let disk = &resource.volumes[0];
+        let peer = &resource.peers[0];
         assert_eq!((disk.options.size_sectors, disk.minor), (16_384, 10_000));
         assert_eq!(disk.disk.as_deref(), Some("/my pool/alpha.img"));
         assert_eq!((peer.address.host.as_str(), peer.address.port), ("10.0.0.2", 17_000));

@@ -61,7 +61,8 @@ async fn describe_pool(node: Weak<Node>, states: watch::Receiver<Arc<ClusterStat
     let mut stored = BTreeMap::<String, Vec<DiskDescription>>::new();
     let mut failed = BTreeSet::new();
     loop {
-        let (volumes, failed_before) = (std::mem::take(&mut *pending.volumes.lock()), std::mem::take(&mut failed));
+        let volumes = std::mem::take(&mut *pending.volumes.lock());
+        let failed_before = std::mem::take(&mut failed);
         for (name, wanted) in volumes {
             let before = stored.remove(&name).unwrap_or_default();
             for description in &wanted {

@@ -76,7 +76,8 @@ fn absolute(path: &Path) -> PathBuf {
 
 /// Creates the file system on a volume that has never been mounted.
 pub(super) async fn format(task: &VolumeTask, state: &ClusterState, fs: &str) -> Result<(), Unfinished> {
-    let (run_dir, name) = (task.node.run_dir(), &task.name);
+    let run_dir = task.node.run_dir();
+    let name = &task.name;
     let (_, bytes) = serving(&task.node, name).await?;
     if let Some(check) = state.catalog.volumes.get(name).and_then(|volume| volume.mount.as_ref()?.check) {
         check_contents(task, check.id).await?;
@@ -110,7 +111,8 @@ async fn check_contents(task: &VolumeTask, id: u64) -> Result<(), VolumeError> {
 
 /// Returns the link to a new device.
 async fn attach_format_device(task: &VolumeTask) -> Result<PathBuf, ToolError> {
-    let (node, name) = (&task.node, &task.name);
+    let node = &task.node;
+    let name = &task.name;
     let directory = absolute(&format_directory(node.run_dir(), name));
     fs::create_dir_all(&directory).map_err(|error| ToolError::Directory { directory: directory.clone(), error })?;
     let link = directory.join("device");
@@ -120,7 +122,8 @@ async fn attach_format_device(task: &VolumeTask) -> Result<PathBuf, ToolError> {
 
 /// Attaches a device, and permits overwriting it if the volume has no file system yet.
 async fn attach_unformatted(task: &VolumeTask) -> Result<Permit<PathBuf>, ToolError> {
-    let (node, name) = (&task.node, &task.name);
+    let node = &task.node;
+    let name = &task.name;
     let link = attach_format_device(task).await?;
     // The device fails when this node stops serving. So if the log confirms after the attach that the volume is still
     // unformatted, mkfs cannot overwrite a file system that another node has made, however long this node pauses.
@@ -178,11 +181,13 @@ pub(super) async fn detach_format_device(run_dir: &Path, name: &str) -> Result<(
 
 /// Grows the mounted file system to the volume's size.
 pub(super) async fn grow(task: &VolumeTask, state: &ClusterState, size: u64) -> Result<(), Unfinished> {
-    let (node, name) = (&task.node, &task.name);
+    let node = &task.node;
+    let name = &task.name;
     let (running, bytes) = serving(node, name).await?;
     let mount = state.catalog.volumes.get(name).and_then(|volume| volume.mount.as_ref());
     let mount = mount.filter(|_| bytes >= size).ok_or(Unfinished::Waiting)?;
-    let (run_dir, resource) = (absolute(node.run_dir()), name.clone());
+    let run_dir = absolute(node.run_dir());
+    let resource = name.clone();
     let Some((device, directory)) = blocking(move || Ok(mounted_at(&run_dir, &resource)?)).await? else {
         return Err(VolumeError::NotMounted { name: name.clone(), directory: mount.directory.clone() }.into());
     };

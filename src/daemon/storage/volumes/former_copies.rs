@@ -24,7 +24,8 @@ pub(super) async fn is_needed(
     nodes: &[&str],
     disk: &Disk,
 ) -> Result<bool, Unfinished> {
-    let (manager, mut found) = (task.manager()?, Vec::new());
+    let manager = task.manager()?;
+    let mut found = Vec::new();
     for node in nodes {
         let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;
         found.push(copy.checksums.unwrap_or_default());
@@ -35,7 +36,8 @@ pub(super) async fn is_needed(
 
 /// Has `node` read its copy, and returns whether that has finished.
 pub(super) async fn read_copy(task: &VolumeTask, name: &str, node: &str, disk: &Disk) -> Result<bool, VolumeError> {
-    let (manager, question) = (task.manager()?, CopyRead { volume: name.into(), discarded: disk.id });
+    let manager = task.manager()?;
+    let question = CopyRead { volume: name.into(), discarded: disk.id };
     let reply = member_calls::ask(&manager, node, &question, CALL_TIMEOUT).await;
     reply.map_err(|why| VolumeError::CopyUnread { path: disk.path.clone(), node: node.into(), why: Box::new(why) })
 }

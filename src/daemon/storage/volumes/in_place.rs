@@ -51,7 +51,8 @@ enum Obstacle {
 
 /// Stops the replica if the volume's operation leaves that to this node. It starts again when the operation has ended.
 pub(super) async fn stop(task: &VolumeTask, state: &ClusterState) -> Result<(), Unfinished> {
-    let (node, name) = (&task.node, &task.name);
+    let node = &task.node;
+    let name = &task.name;
     let Some((operation, running)) = catalog::in_place_operation(state, name).map(|it| it.id).zip(node.find(name))
     else {
         return Ok(());

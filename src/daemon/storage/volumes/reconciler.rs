@@ -51,7 +51,8 @@ impl VolumeTask {
 
     /// Runs the due steps until one has been recorded. A step that cannot finish does not hold back the others.
     async fn run_due_steps(&self) -> Result<Outcome, Unfinished> {
-        let (node, name) = (&self.node, &self.name);
+        let node = &self.node;
+        let name = &self.name;
         let state = self.manager()?.current_state().ok_or(Unfinished::Waiting)?;
         // This comes first, so that it normally precedes the start of the mount.
         let mut unfinished = superblock::examine_kept_copy(self, &state).await.err();
@@ -72,7 +73,9 @@ impl VolumeTask {
     }
 
     async fn run_step(&self, state: &Arc<ClusterState>, step: &Step) -> Result<(), Unfinished> {
-        let (node, name, label) = (self.node.name(), &self.name, steps::label(step));
+        let node = self.node.name();
+        let name = &self.name;
+        let label = steps::label(step);
         crash_point(&format!("{label}:before"));
         let result = steps::perform(self, state, step).await?;
         crash_point(&format!("{label}:after"));
@@ -94,7 +97,8 @@ impl VolumeTask {
     /// Clears a failure whose cause is gone: the failed start had another disk, or the catalog did not allow it. A failed
     /// start would otherwise keep the volume off this node.
     async fn clear_obsolete_failure(&self, state: &ClusterState) -> Result<(), VolumeError> {
-        let (node, name) = (&self.node, &self.name);
+        let node = &self.node;
+        let name = &self.name;
         let Some(copy) = start::local_copy(state, node, name) else {
             node.volumes.last_starts.lock().remove(name);
             return Ok(());

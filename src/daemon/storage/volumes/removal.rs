@@ -71,8 +71,10 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
         return Err(Unfinished::Waiting);
     }
     let permit = obtain_permit(&task, &state, &disk).await?;
-    let (states, before) = (task.manager()?.consensus().state(), Arc::clone(&state));
-    let (need, node) = (needs(&task, &disk)?, Arc::clone(&task.node));
+    let states = task.manager()?.consensus().state();
+    let before = Arc::clone(&state);
+    let need = needs(&task, &disk)?;
+    let node = Arc::clone(&task.node);
     let delete = move |pool: &PoolStorage, disk: &Disk| {
         if !catalog::is_proof_current(&before, &states.current(), disk) {
             return Ok(false);
@@ -97,7 +99,8 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
 
 /// Returns the function that says which snapshots must stay readable while `removed` goes.
 fn needs(task: &VolumeTask, removed: &Disk) -> Result<impl Fn(DiskId) -> Need + Send + use<>, VolumeError> {
-    let (node, removed) = (Arc::clone(&task.node), removed.clone());
+    let node = Arc::clone(&task.node);
+    let removed = removed.clone();
     let states = task.manager()?.consensus().state();
     // The layer on such a part may get its name after the files were listed.
     let pinned = snapshots::pinned_parts(&node);

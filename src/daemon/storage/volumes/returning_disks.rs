@@ -17,7 +17,8 @@ use crate::storage::pools::PoolStorage;
 /// Looks for the disk of this node's copy, and for other copies of the volume in its pool. Fails if the pool is unreachable.
 pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<StepResult, VolumeError> {
     let Some(pool) = &disk.pool else { return blocking(move || find_adopted(disk)).await };
-    let (catalog, node) = (&state.catalog, task.node.name());
+    let catalog = &state.catalog;
+    let node = task.node.name();
     // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
     let is_new = !files::has_used_pool(task.node.state_dir(), node, pool, catalog)?;
     let scan = move |pool: &PoolStorage, disk: &Disk| {
@@ -26,7 +27,8 @@ pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Dis
         }
         Ok((pool.exists(disk)?, pool.scan_with(disk)?))
     };
-    let ((exists, all), volume) = (in_pool(&task.node, state, disk.clone(), scan).await?, catalog.volume(&task.name)?);
+    let (exists, all) = in_pool(&task.node, state, disk.clone(), scan).await?;
+    let volume = catalog.volume(&task.name)?;
     let is_unlisted_copy = |found: &&FoundDisk| {
         found.description.as_ref().is_some_and(|it| it.volume_id == volume.id && it.node == node)
             && matches!(found.role(), Some(DiskRole::Copy { .. }))
@@ -42,7 +44,8 @@ pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Dis
 }
 
 fn returning(found: &FoundDisk) -> ReturningDisk {
-    let (path, size) = (found.path.display().to_string(), found.metadata.map(|it| it.size));
+    let path = found.path.display().to_string();
+    let size = found.metadata.map(|it| it.size);
     ReturningDisk { id: found.id, path, size, description: found.description.clone() }
 }
 

@@ -56,7 +56,8 @@ pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestE
     let mut room = None;
     if let Some(pool) = &copy.disk.pool {
         let pool = PoolStorage::open(node.state_dir(), &state.catalog, pool).map_err(VolumeError::Pool)?;
-        let (disk, volume) = (copy.disk.clone(), state.catalog.volumes.get(name));
+        let disk = copy.disk.clone();
+        let volume = state.catalog.volumes.get(name);
         room = volume.filter(|it| it.has_checksums()).map(|it| (pool.clone(), disk_bytes(it.size, true)));
         blocking(move || Ok(pool.activate(&disk)?)).await?;
     }
@@ -111,8 +112,10 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
     if let Some(volume) = state.catalog.volumes.get(name) {
         left_disks::outdate(node, name, volume).await?;
     }
-    let (state_dir, own_name) = (node.state_dir().to_owned(), node.name().to_owned());
-    let (state, name) = (Arc::clone(state), name.to_owned());
+    let state_dir = node.state_dir().to_owned();
+    let own_name = node.name().to_owned();
+    let state = Arc::clone(state);
+    let name = name.to_owned();
     blocking(move || {
         let volume = state.catalog.volumes.get(&name);
         match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {

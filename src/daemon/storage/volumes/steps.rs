@@ -157,12 +157,14 @@ fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<
 /// Fails on the Primary if it stays disconnected from a copy that takes part in the grow `id`. The resize needs those links, and
 /// comes after the commit.
 async fn require_links(task: &VolumeTask, state: &ClusterState, id: u64) -> Result<(), VolumeError> {
-    let (name, deadline) = (&task.name, Instant::now() + LINK_TIMEOUT);
+    let name = &task.name;
+    let deadline = Instant::now() + LINK_TIMEOUT;
     let Some(running) = task.node.find(name).filter(|_| catalog::holder(state, name) == Some(task.node.name())) else {
         return Ok(());
     };
     loop {
-        let (peers, state) = (running.status().await?.peers, task.manager()?.consensus().latest());
+        let peers = running.status().await?.peers;
+        let state = task.manager()?.consensus().latest();
         let operation = state.catalog.volume(name)?.operation.as_ref().filter(|it| it.id == id);
         let takes_part = |peer: &PeerStatus| operation.is_some_and(|it| it.nodes.contains_key(&peer.name));
         let Some(peer) = peers.into_iter().find(|it| it.connection < ConnectionState::Connected && takes_part(it))
@@ -184,7 +186,8 @@ pub(super) async fn in_pool<T: Send + 'static>(
     work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
     let guard = lock_disk(node, disk.id).await;
-    let (state_dir, state) = (node.state_dir().to_owned(), Arc::clone(state));
+    let state_dir = node.state_dir().to_owned();
+    let state = Arc::clone(state);
     blocking(move || {
         let _guard = guard;
         let pool = disk.pool.as_ref().ok_or_else(|| VolumeError::Adopted { path: disk.path.clone() })?;
@@ -202,7 +205,8 @@ pub(super) async fn require_responsive_pool(
     let pool = disk.pool.clone().unwrap_or_default();
     // The step reports an unknown pool.
     let Ok(storage) = PoolStorage::open(node.state_dir(), &state.catalog, &pool) else { return Ok(()) };
-    let (node, name) = (Arc::clone(node), pool.clone());
+    let node = Arc::clone(node);
+    let name = pool.clone();
     let test = spawn_blocking(move || node.volumes.pool_calls.run(&name, clock::now(), || storage.await_test_write()));
     timeout(RESPONSE_TIMEOUT, test).await.ok().and_then(Result::ok).unwrap_or(Err(HungPool { pool }))
 }
@@ -259,7 +263,9 @@ async fn build_once(
     new: NewContents,
 ) -> Result<String, VolumeError> {
     let NewContents { operation, source, size, generation } = new;
-    let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
+    let node = Arc::clone(&task.node);
+    let name = task.name.clone();
+    let states = task.manager()?.consensus().state();
     let is_multi_copy = state.catalog.volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
     let has_table = task.has_checksums(state);
@@ -326,7 +332,8 @@ pub(super) async fn extend(
     }
     let has_table = has_table && !state.catalog.volume(&task.name)?.options.contains_key(catalog::CHECKSUM_DISK_OPTION);
     blocking(move || {
-        let (path, needed) = (&disk.path, adopted_disk_bytes(&disk, size, has_table));
+        let path = &disk.path;
+        let needed = adopted_disk_bytes(&disk, size, has_table);
         match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
             Ok(bytes) if bytes >= needed => Ok(()),
             Ok(bytes) => {
@@ -349,7 +356,8 @@ pub(super) async fn confirm_stopped(node: &Node, state: &ClusterState, name: &st
     // The operation can be committed while this node is down, and `cluster promote --alone` must know that.
     let operation = state.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
     let Some(command) = operation.map(|operation| operation.kind.command()) else { return Ok(()) };
-    let (state_dir, name) = (node.state_dir().to_owned(), name.to_owned());
+    let state_dir = node.state_dir().to_owned();
+    let name = name.to_owned();
     // The marker only feeds a warning, and a full disk must not keep `volume delete` from freeing space.
     if let Err(error) = blocking(move || files::mark_stopped(&state_dir, &name, command)).await {
         tracing::warn!("{error}");

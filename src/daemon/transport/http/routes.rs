@@ -143,9 +143,11 @@ fn events(server: &HttpServer, user: Option<&HttpUser>) -> Result<Response, Http
     let place = place.map_err(|_| {
         (Code::SERVICE_UNAVAILABLE, "too many clients are following the events; try again later".into())
     })?;
-    let (node, (sender, lines)) = (Arc::clone(&server.node), mpsc::channel(1));
+    let node = Arc::clone(&server.node);
+    let (sender, lines) = mpsc::channel(1);
     spawn(async move {
-        let (mut request, out) = (Request::new(Verb::Events, None), ReplySink::new(sender.clone(), "events"));
+        let mut request = Request::new(Verb::Events, None);
+        let out = ReplySink::new(sender.clone(), "events");
         request.options.json = true;
         tokio::select! {
             _ = crate::monitoring::events::watch(&node, &request, without_values, &out) => {}
@@ -171,7 +173,8 @@ async fn run_action(server: &HttpServer, client: Client, head: &Parts, action: &
     tracing::info!(user = user.name, "over HTTP: {action} {target}");
     let mut request = Request::new(*verb, arguments.is_empty().then_some(&target));
     request.options.timeout_ms = Some(ACTION_TIMEOUT.as_millis() as u64);
-    let (node, out) = (&server.node, Arc::new(ReplySink::discarding()));
+    let node = &server.node;
+    let out = Arc::new(ReplySink::discarding());
     let response = if arguments.is_empty() {
         verbs::handle_request(node, &request, &out).await
     } else {

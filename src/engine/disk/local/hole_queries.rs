@@ -36,7 +36,9 @@ impl LocalDisks {
             return events.push_back(Event::Disk { ticket, result: Ok(Bytes::from_static(ALLOCATED)) });
         };
         let transfer = Some(Operation::FindHoles { file, range: offset..u64::MAX, holes_max: 1 });
-        let (name, area, steps) = ("read", Area::Data, JobSteps { transfer, ..JobSteps::default() });
+        let name = "read";
+        let area = Area::Data;
+        let steps = JobSteps { transfer, ..JobSteps::default() };
         // As a read, the job fails if another program has made the hole by truncating the file.
         let job = DiskJob {
             volume,

@@ -105,7 +105,9 @@ mod tests {
     /// Runs 1,000 commits, each with the writes `(first block, blocks)`. Returns the zeroed ranges, and how many writes
     /// from the 200th commit on were outside them.
     fn run(writes_of: impl Fn(u64) -> Vec<(u64, u64)>) -> (Vec<Range<u64>>, usize) {
-        let (mut streams, mut zeroed, mut misses) = (LogStreams::default(), Vec::<Range<u64>>::new(), 0);
+        let mut streams = LogStreams::default();
+        let mut zeroed = Vec::<Range<u64>>::new();
+        let mut misses = 0;
         for commit in 0..1000 {
             for (first, blocks) in writes_of(commit) {
                 let end = (first + blocks) * BLOCK;

@@ -65,7 +65,8 @@ impl Patch {
         self.stage = Stage::Writing;
         let mut block = pool.copy_of(old_block);
         block[(self.offset - self.block.start) as usize..][..self.bytes.len()].copy_from_slice(&self.bytes);
-        let (file, pieces) = (self.file.clone(), block.freeze().into());
+        let file = self.file.clone();
+        let pieces = block.freeze().into();
         Operation::WriteAt { file, offset: self.block.start, pieces, durable: false }
     }
 }

@@ -108,7 +108,8 @@ pub(super) fn plan_steps(disk: &OpenStores, mut operation: DiskOperation, pool: 
         }
         Zero { unmap, fua, .. } => {
             let patches: Vec<_> = parts.map(|part| patch(part.clone(), vec![0; within(&part).len()].into())).collect();
-            let (offset, len) = (whole.start, whole.end - whole.start);
+            let offset = whole.start;
+            let len = whole.end - whole.start;
             let zero = Operation::WriteZeroes { file, offset, len, may_unmap: unmap };
             let transfer = (patches.is_empty() || len > 0).then_some(zero);
             JobSteps { patches, transfer, sync_after: fua.then_some(device), ..JobSteps::default() }

@@ -58,7 +58,9 @@ impl StoreFile {
             let _ = std::fs::remove_file(path);
             return Err(failed(error));
         }
-        let (end, index, marks) = (HEADER_BYTES, BTreeMap::new(), Vec::new());
+        let end = HEADER_BYTES;
+        let index = BTreeMap::new();
+        let marks = Vec::new();
         Ok(Self { path: path.to_owned(), file, header, end, durable: HEADER_BYTES, index, marks, is_sealed: false })
     }
 
@@ -76,8 +78,10 @@ impl StoreFile {
             return Ok(None);
         }
         let (header, durable) = decode_header(&bytes).ok_or_else(|| StoreError::DamagedHeader(path.to_owned()))?;
-        let (index, marks) = (BTreeMap::new(), Vec::new());
-        let (path, end) = (path.to_owned(), HEADER_BYTES);
+        let index = BTreeMap::new();
+        let marks = Vec::new();
+        let path = path.to_owned();
+        let end = HEADER_BYTES;
         let mut store = Self { path, file, header, end, durable, index, marks, is_sealed: false };
         store.read_index(length)?;
         if !store.is_sealed {
@@ -236,7 +240,8 @@ impl StoreFile {
     }
 
     fn read_blocks(&self, first: u64, run: &BlockRun, range: std::ops::Range<u64>) -> Result<Vec<u8>, StoreError> {
-        let (skipped, count) = (range.start - first, range.end - range.start);
+        let skipped = range.start - first;
+        let count = range.end - range.start;
         let Some(at) = run.offset else { return Ok(zeroes(count * BLOCK_BYTES)) };
         let head_bytes = self.read(at, HEAD_BYTES as u64 + 4 * run.blocks)?;
         let (_, table) =

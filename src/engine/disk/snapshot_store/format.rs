@@ -145,7 +145,9 @@ pub(super) fn decode_header(bytes: &[u8]) -> Option<(SnapshotHeader, u64)> {
     let durable = decode_durable(bytes)?;
     let rest = bytes.strip_prefix(MAGIC)?;
     let number = |at: usize| Some(u32::from_le_bytes(rest.get(at..at + 4)?.try_into().ok()?));
-    let (version, length, digest) = (number(0)?, number(4)? as usize, number(8)?);
+    let version = number(0)?;
+    let length = number(4)? as usize;
+    let digest = number(8)?;
     let json = rest.get(12..12usize.checked_add(length)?)?;
     let is_intact = version == VERSION && crc32c::crc32c(json) == digest;
     let header = is_intact.then(|| serde_json::from_slice(json).ok())??;

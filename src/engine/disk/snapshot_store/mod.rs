@@ -109,7 +109,8 @@ impl SnapshotStore {
         mailbox: &ResourceMailbox,
     ) -> std::io::Result<(Self, Vec<Event>)> {
         let Some(undo) = &spec else {
-            let (headers, generation_times) = (BTreeMap::new(), BTreeMap::new());
+            let headers = BTreeMap::new();
+            let generation_times = BTreeMap::new();
             return Ok((Self { spec, thread: None, headers, generation_times }, Vec::new()));
         };
         let ScanResult { stores, last } = scan::scan(undo, settings);
@@ -182,7 +183,9 @@ impl SnapshotStore {
         let generation_times = self.generation_times.get_mut(&volume)?;
         generation_times.add(GenerationId(generation.masked()), began.unwrap_or_else(seconds_now));
         let event = generation_times_event(volume, generation_times);
-        let (key, ticket, work) = ((volume, 0), Ticket::default(), Work::WriteTimes(generation_times.clone()));
+        let key = (volume, 0);
+        let ticket = Ticket::default();
+        let work = Work::WriteTimes(generation_times.clone());
         // Each write has all times, so the next one makes up for a failure.
         if let Err(error) = self.send(Job { key, ticket, work }) {
             tracing::warn!(resource = settings.name, volume, %error, "cannot record when this node started to run alone");

@@ -52,7 +52,8 @@ pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
 
 /// Opens a resource's current snapshots. Deletes or renames all its other snapshot files.
 pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
-    let (directory, resource) = (directory(spec), &settings.name);
+    let directory = directory(spec);
+    let resource = &settings.name;
     let files = list_files(settings, &directory).unwrap_or_else(|error| {
         let directory = directory.display();
         tracing::error!(
@@ -61,7 +62,8 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
         );
         Vec::new()
     });
-    let (mut found, mut newer) = (ScanResult::default(), BTreeMap::new());
+    let mut found = ScanResult::default();
+    let mut newer = BTreeMap::new();
     for SnapshotFile { key, path, is_unusable } in files.iter().rev() {
         found.last.entry(key.0).or_insert(key.1);
         if *is_unusable {

@@ -66,7 +66,8 @@ struct ExpectedContents {
 /// Runs the steps on a new file. Returns the file length and the expected contents after each sync.
 fn run_steps(path: &Path, steps: &[Step]) -> Vec<(u64, ExpectedContents)> {
     let mut store = StoreFile::create(path, header()).unwrap();
-    let (mut known, mut next) = (ExpectedContents::default(), 5);
+    let mut known = ExpectedContents::default();
+    let mut next = 5;
     let mut durable = Vec::new();
     for step in steps {
         match step {
@@ -234,7 +235,8 @@ impl Fixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("snapshots")).unwrap();
-        let (state_directory, retention) = (directory.path().to_owned(), Duration::from_secs(1000));
+        let state_directory = directory.path().to_owned();
+        let retention = Duration::from_secs(1000);
         Self { directory, spec: UndoSpec { state_directory, retention, reserve_bytes: 0 } }
     }
 

@@ -50,7 +50,8 @@ impl Stores {
 
     pub(super) fn path_warning(&self) -> Option<String> {
         std::iter::once(&self.data).chain(&self.metadata).filter(|file| !file.is_block_device()).find_map(|file| {
-            let (open, path) = (nix::sys::stat::fstat(file.descriptor()).ok()?, file.path().display());
+            let open = nix::sys::stat::fstat(file.descriptor()).ok()?;
+            let path = file.path().display();
             match fs::metadata(file.path()) {
                 Ok(named) if (named.dev(), named.ino()) == (open.st_dev, open.st_ino) => None,
                 Ok(_) => Some(format!("{path} was replaced by another file while in use")),

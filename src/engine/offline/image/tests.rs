@@ -48,7 +48,8 @@ fn damaged(disk: &TempPath) -> Vec<u64> {
 #[test]
 fn damaged_block_fails_its_reads_until_it_is_repaired_with_matching_data() {
     for entry in [Entry::Sure, Entry::Bad] {
-        let (disk, range) = (disk(entry), BYTES - 5000..BYTES - 3);
+        let disk = disk(entry);
+        let range = BYTES - 5000..BYTES - 3;
         open(&disk).write_all_at(&[8], BYTES - 1).unwrap();
         assert_eq!(damaged(&disk), [BORDER + 1]);
         let mut image = DiskImage::open(&disk, BYTES).unwrap();
@@ -62,7 +63,8 @@ fn damaged_block_fails_its_reads_until_it_is_repaired_with_matching_data() {
 
 #[test]
 fn hole_in_place_of_data_is_damage_and_is_not_reported_as_a_hole() {
-    let (disk, start) = (disk(Entry::Sure), (BORDER - 1) * BLOCK_BYTES);
+    let disk = disk(Entry::Sure);
+    let start = (BORDER - 1) * BLOCK_BYTES;
     let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     fallocate(open(&disk), punch, start.cast_signed(), 4096).unwrap();
     assert_eq!(damaged(&disk), [BORDER - 1]);
@@ -89,7 +91,8 @@ fn anchor_inside_the_data_is_ignored_and_kept() {
 
 #[test]
 fn table_survives_a_move_of_the_metadata_but_not_new_metadata() {
-    let (disk, state) = (disk(Entry::Sure), tempfile::tempdir().unwrap());
+    let disk = disk(Entry::Sure);
+    let state = tempfile::tempdir().unwrap();
     let location = MetadataLocation { path: disk.to_path_buf(), placement: Placement::Internal };
     check_resize(&location, state.path(), 0, false).unwrap();
     open(&disk).set_len(240 << 20).unwrap();

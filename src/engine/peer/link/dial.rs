@@ -125,7 +125,8 @@ impl PeerLinks {
     }
 
     fn dial_next_path(&mut self, mut dial: Dial, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let (id, route) = (self.take_id(), dial.routes.pop_front().ok_or(ConnectError::NoPeer));
+        let id = self.take_id();
+        let route = dial.routes.pop_front().ok_or(ConnectError::NoPeer);
         match route.and_then(|route| Ok((route, self.connect(id, dial.peer, route, ring)?))) {
             Ok((route, socket)) => drop(self.dials.insert(id, Connecting { dial, route, socket })),
             Err(reason) => self.on_path_failed(dial, reason.to_string(), ring, events),

@@ -109,8 +109,8 @@ impl PeerLinks {
     fn link_use(&self, peer: usize, now: Instant) -> Option<LinkUse> {
         let route = self.route(peer, now)?;
         let sockets = || self.known_sockets(peer).map(|(_, socket)| socket).filter(|socket| socket.route == route);
-        let (opened_at, received_at) =
-            (sockets().map(|it| it.opened_at).max()?, sockets().map(|it| it.received_at).max()?);
+        let opened_at = sockets().map(|it| it.opened_at).max()?;
+        let received_at = sockets().map(|it| it.received_at).max()?;
         Some(LinkUse { peer: route.peer, opened_at, received_at })
     }
 

@@ -37,7 +37,8 @@ fn a_block_device_is_exclusive_and_discards_and_zeroes() {
         BlockFile::open(&device.0, Mode { read_only: true, ..mode }).unwrap();
         assert_eq!(crate::mapped::MappedFile::open(&device.0).unwrap().len() as u64, SIZE);
         let mut fixture = Fixture::new(backend);
-        let (offset, len) = (1 << 20, 2 << 20);
+        let offset = 1 << 20;
+        let len = 2 << 20;
         for kind in 0..5 {
             let bytes = fixture.pattern(2 << 20, 5);
             fixture.write(&file, offset, bytes, true).result.unwrap();

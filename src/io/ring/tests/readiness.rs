@@ -33,7 +33,8 @@ fn tcp_pair() -> (Descriptor, TcpStream) {
 #[test]
 fn end_of_stream_that_arrives_with_the_last_bytes_is_reported() {
     on_each_backend(|backend| {
-        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), tcp_pair());
+        let mut fixture = Fixture::new(backend);
+        let (socket, mut peer) = tcp_pair();
         start_receive(&mut fixture, &socket);
         peer.write_all(b"last").unwrap();
         drop(peer);
@@ -47,7 +48,8 @@ fn end_of_stream_that_arrives_with_the_last_bytes_is_reported() {
 #[test]
 fn bytes_behind_an_urgent_mark_are_received() {
     on_each_backend(|backend| {
-        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), tcp_pair());
+        let mut fixture = Fixture::new(backend);
+        let (socket, mut peer) = tcp_pair();
         start_receive(&mut fixture, &socket);
         peer.write_all(b"one").unwrap();
         send(peer.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap();
@@ -63,7 +65,8 @@ fn bytes_behind_an_urgent_mark_are_received() {
 #[test]
 fn bytes_that_arrive_while_no_receive_waits_are_received_later() {
     on_each_backend(|backend| {
-        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), pair());
+        let mut fixture = Fixture::new(backend);
+        let (socket, mut peer) = pair();
         start_receive(&mut fixture, &socket);
         peer.write_all(b"a").unwrap();
         assert_eq!(transferred(&fixture.wait(1)[0]), 1);
@@ -76,7 +79,8 @@ fn bytes_that_arrive_while_no_receive_waits_are_received_later() {
 #[test]
 fn new_socket_with_the_number_of_a_closed_one_is_watched() {
     on_each_backend(|backend| {
-        let (mut fixture, (mut socket, mut peer)) = (Fixture::new(backend), pair());
+        let mut fixture = Fixture::new(backend);
+        let (mut socket, mut peer) = pair();
         for _ in 0..3 {
             start_receive(&mut fixture, &socket);
             peer.write_all(b"x").unwrap();
@@ -124,7 +128,8 @@ fn earlier_timeout_expires_first_although_it_started_later() {
 fn read_that_is_partly_in_the_page_cache_returns_all_bytes() {
     on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
+        let mut fixture = Fixture::new(backend);
+        let file = store(&directory, false);
         let bytes = fixture.pattern(SIZE as usize, 7);
         fixture.write(&file, 0, bytes.clone(), true).result.unwrap();
         let advice = nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED;
@@ -159,7 +164,8 @@ fn durable_write_fails_if_its_sync_fails() {
 #[test]
 fn dropped_ring_cancels_more_waiting_operations_than_its_queue_holds() {
     on_each_backend(|backend| {
-        let (mut fixture, (socket, _peer)) = (Fixture::new(backend), pair());
+        let mut fixture = Fixture::new(backend);
+        let (socket, _peer) = pair();
         for _ in 0..200 {
             start_receive(&mut fixture, &socket);
             start(&mut fixture, Operation::Timeout { after: TIMEOUT * 100 });

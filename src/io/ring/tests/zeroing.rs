@@ -27,7 +27,8 @@ fn assert_zeroes_in_place(fixture: &mut Fixture, parent: &Path, zeroing: Zeroing
             expected[at..at + MIB].copy_from_slice(&bytes);
             fixture.write(&file, at as u64, bytes, true).result.unwrap();
         }
-        let (before, descriptor) = (allocated(), file.descriptor().clone());
+        let before = allocated();
+        let descriptor = file.descriptor().clone();
         let zero = Operation::WriteZeroes { file: descriptor, offset: offset as u64, len: len as u64, may_unmap: true };
         fixture.perform(zero).result.unwrap();
         expected[offset..offset + len].fill(0);
@@ -60,8 +61,11 @@ fn data_that_a_discard_leaves_is_overwritten_and_nothing_else_is_allocated() {
 #[test]
 fn filling_unwritten_extents_keeps_data_dirty_pages_holes_and_the_size() {
     on_each_backend(|backend| {
-        let (mut fixture, directory) = (Fixture::new(backend), tempfile::tempdir().unwrap());
-        let (file, block, mut expected) = (store(&directory, true), fixture.pattern(4096, 5), vec![0; 8 * MIB]);
+        let mut fixture = Fixture::new(backend);
+        let directory = tempfile::tempdir().unwrap();
+        let file = store(&directory, true);
+        let block = fixture.pattern(4096, 5);
+        let mut expected = vec![0; 8 * MIB];
         // The fourth MiB is a hole, and the ninth is beyond the end.
         for (start, len) in [(0, 3 << 20), (4 << 20, 5 << 20)] {
             nix::fcntl::fallocate(file.descriptor(), nix::fcntl::FallocateFlags::FALLOC_FL_KEEP_SIZE, start, len)

@@ -35,7 +35,8 @@ impl Epoll {
     }
 
     fn control(&self, operation: i32, fd: RawFd, events: u32) -> io::Result<()> {
-        let (events, number) = (events | libc::EPOLLET.cast_unsigned(), u64::from(fd.cast_unsigned()));
+        let events = events | libc::EPOLLET.cast_unsigned();
+        let number = u64::from(fd.cast_unsigned());
         let mut event = libc::epoll_event { events, u64: number };
         // SAFETY: the kernel reads one event during the call.
         checked(unsafe { libc::epoll_ctl(self.0.as_raw_fd(), operation, fd, &raw mut event) }).map(drop)

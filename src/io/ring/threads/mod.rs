@@ -57,7 +57,9 @@ pub(super) struct Threads {
 
 impl Threads {
     pub(super) fn new() -> io::Result<Self> {
-        let (epoll, timers, disks) = (Epoll::new()?, Timers::new()?, Disks::new()?);
+        let epoll = Epoll::new()?;
+        let timers = Timers::new()?;
+        let disks = Disks::new()?;
         // Each expiry and each wake-up is a new edge, so neither descriptor ever has to be read.
         for fd in [timers.fd(), disks.waker_fd()] {
             epoll.add(fd, epoll::IN)?;

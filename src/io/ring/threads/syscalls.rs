@@ -53,7 +53,8 @@ pub(super) unsafe fn disk_call(fd: RawFd, call: DiskCall) -> i32 {
 /// # Safety
 /// As for [`disk_call`].
 unsafe fn write_with_flags(fd: RawFd, vectors: *const libc::iovec, len: usize, offset: u64, flags: i32) -> i32 {
-    let (fd, flags) = (libc::c_long::from(fd), libc::c_long::from(flags));
+    let fd = libc::c_long::from(fd);
+    let flags = libc::c_long::from(flags);
     // SAFETY: the caller guarantees the vectors and their memory.
     let result = unsafe { libc::syscall(libc::SYS_pwritev2, fd, vectors, len, offset, 0_usize, flags) };
     count(isize::try_from(result).unwrap_or(-1))
@@ -65,7 +66,8 @@ unsafe fn write_with_flags(fd: RawFd, vectors: *const libc::iovec, len: usize, o
 /// As for [`disk_call`].
 pub(super) unsafe fn read_cached(fd: RawFd, start: *mut u8, len: usize, offset: u64) -> i32 {
     let vector = libc::iovec { iov_base: start.cast(), iov_len: len };
-    let (fd, flags) = (libc::c_long::from(fd), libc::c_long::from(libc::RWF_NOWAIT));
+    let fd = libc::c_long::from(fd);
+    let flags = libc::c_long::from(libc::RWF_NOWAIT);
     // SAFETY: the caller guarantees the buffer, and the vector outlives the call. Not every libc wraps `preadv2`, whose
     // offset is two words, of which a 64-bit kernel uses the first.
     let result = unsafe { libc::syscall(libc::SYS_preadv2, fd, &raw const vector, 1_usize, offset, 0_usize, flags) };
@@ -145,7 +147,8 @@ fn poll(fd: RawFd, events: libc::c_short) -> i32 {
 
 /// Fetches and clears the socket's pending error.
 fn take_error(fd: RawFd) -> i32 {
-    let (mut errno, mut len) = (0_i32, size_of::<i32>() as libc::socklen_t);
+    let mut errno = 0_i32;
+    let mut len = size_of::<i32>() as libc::socklen_t;
     // SAFETY: the kernel writes one int and its length during the call.
     let result =
         unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_ERROR, (&raw mut errno).cast(), &raw mut len) };

@@ -111,7 +111,8 @@ fn newest_level<T>(mut set_up: impl FnMut(SetupLevel) -> io::Result<T>) -> io::R
 }
 
 fn has_required_parts(ring: &IoUring) -> bool {
-    let (parameters, mut opcodes) = (ring.params(), Probe::new());
+    let parameters = ring.params();
+    let mut opcodes = Probe::new();
     // If `io_uring_register` is filtered, the trial timeout decides: its flag is newer than all of these opcodes.
     let has_opcodes = ring.submitter().register_probe(&mut opcodes).is_err()
         || OPCODES.iter().all(|opcode| opcodes.is_supported(*opcode));

@@ -131,7 +131,8 @@ impl MountParameters<'_> {
 
     async fn unmount_everywhere(&self, ownership: Ownership, limit: Duration) -> Result<(), AgentResult> {
         let own = self.own_device()?.filter(|_| ownership == Ownership::Sole);
-        let (mut signalled, mut reason) = (BTreeSet::new(), String::new());
+        let mut signalled = BTreeSet::new();
+        let mut reason = String::new();
         // If the data cannot be written, the users keep running.
         self.flush(own.as_ref()).await?;
         let mut attempts = UnmountAttempts::default();

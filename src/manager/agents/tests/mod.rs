@@ -146,7 +146,8 @@ fn leftover_agents_are_killed_but_their_servers_survive() {
     let file = fixture.dir.path().join("server").display().to_string();
     let script = format!("setsid sleep 60 & echo $! > {file}.new; mv {file}.new {file}; sleep 70; exit 0");
     fixture.install("agents/test/old", &script);
-    let (host, old) = (fixture.host.clone(), call("ocf:test:old", "start", &[], Duration::from_secs(60)));
+    let host = fixture.host.clone();
+    let old = call("ocf:test:old", "start", &[], Duration::from_secs(60));
     let former = std::thread::spawn(move || wait(host.run(&old)));
     let server = loop {
         match fs::read_to_string(&file) {
@@ -207,7 +208,8 @@ fn init_script_exit_codes_are_mapped_to_ocf() {
 fn exec_agent_starts_monitors_and_stops_with_commands() {
     let fixture = Fixture::new();
     let file = fixture.dir.path().join("runs").display().to_string();
-    let (start, stop) = (format!("(sleep 0.5; touch {file}) &"), format!("rm {file}"));
+    let start = format!("(sleep 0.5; touch {file}) &");
+    let stop = format!("rm {file}");
     let monitor = format!("test -f {file}");
     let parameters = [("start", start.as_str()), ("stop", stop.as_str()), ("monitor", monitor.as_str())];
     let code = |operation: &str| fixture.code("exec", operation, &parameters);

@@ -64,7 +64,8 @@ impl FakeSystemd {
     }
 
     async fn handle_call(&mut self, connection: &Connection, message: &Message) -> zbus::Result<()> {
-        let (header, body) = (message.header(), message.body());
+        let header = message.header();
+        let body = message.body();
         let path = |text: String| OwnedObjectPath::try_from(text);
         match header.member().map(|member| member.as_str()).unwrap_or_default() {
             "Reload" => {

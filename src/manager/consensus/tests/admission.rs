@@ -26,7 +26,8 @@ fn token(issuer: &Node, node: Option<&str>) -> joining::JoinToken {
 #[test]
 fn late_rejoins_never_make_the_stores_of_two_of_three_voters_obsolete() {
     let mut nodes = steady_cluster(&TRIO);
-    let (second, third) = (nodes[1].name, nodes[2].name);
+    let second = nodes[1].name;
+    let third = nodes[2].name;
     for (through, node) in [(0, second), (1, third)] {
         assert_eq!(renumber(&nodes[through], node), Ok(Err(Refusal::Staying(node.into()))));
     }
@@ -42,7 +43,8 @@ fn late_rejoins_never_make_the_stores_of_two_of_three_voters_obsolete() {
 
 #[test]
 fn token_does_not_replace_a_voter_that_the_quorum_needs() {
-    let (nodes, new) = (steady_cluster(&PAIR), Node::new("b", MemberKind::Node));
+    let nodes = steady_cluster(&PAIR);
+    let new = Node::new("b", MemberKind::Node);
     let error = block_on(join(new.dir.path(), &token(&nodes[0], Some("b")), &new.newcomer())).unwrap_err();
     assert!(error.to_string().contains("no quorum without the vote of b"), "{error}");
     nodes[1].commit_marker("both still vote");
@@ -58,7 +60,8 @@ fn standby_passes_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
         written().nodes.iter().map(|node| node.attributes.len()).collect::<Vec<_>>()
     };
     join(None);
-    let (mut configuration, (by, sentence)) = (written(), Default::default());
+    let mut configuration = written();
+    let (by, sentence) = Default::default();
     for node in &mut configuration.nodes {
         node.attributes.extend([("standby".into(), "on".into()), ("rack".into(), "4".into())]);
     }

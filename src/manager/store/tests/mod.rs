@@ -36,7 +36,8 @@ fn store_passes_the_openraft_storage_suite() {
 
 #[test]
 fn state_machine_stops_at_a_transaction_of_a_later_release() {
-    let (name, value) = ("#catalog".into(), Some(r#"{"id":1,"level":99}"#.into()));
+    let name = "#catalog".into();
+    let value = Some(r#"{"id":1,"level":99}"#.into());
     let report = shimai_cluster::state::history::Report::Attribute { node: "a".into(), name, value };
     let later = LogEntry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Entry::Report(report).into()) };
     run(async {
@@ -77,7 +78,10 @@ struct StoreContents {
 fn read_store(dir: &Path) -> Result<StoreContents, StoreError> {
     let (_, log) = Journal::open(&dir.join("log"), Copies::Refused)?;
     let entries = log.entries.into_values().map(std::sync::Arc::unwrap_or_clone).collect();
-    let (vote, committed, purged, epoch) = (log.vote, log.committed, log.purged, log.header.epoch);
+    let vote = log.vote;
+    let committed = log.committed;
+    let purged = log.purged;
+    let epoch = log.header.epoch;
     Ok(StoreContents { vote, committed, purged, entries, epoch })
 }
 
@@ -260,7 +264,8 @@ fn records_past_the_end_mark_are_kept_if_complete_and_dropped_if_torn() {
 #[test]
 fn damaged_end_mark_is_replaced_unless_the_log_is_incomplete_too() {
     let dir = store_with_vote();
-    let (log, mark) = (dir.path().join("log"), dir.path().join("log-end"));
+    let log = dir.path().join("log");
+    let mark = dir.path().join("log-end");
     fs::remove_file(&mark).unwrap();
     assert_eq!(stored_vote(dir.path()), Some(Vote::new(7, 2)));
     fs::write(&mark, "x").unwrap();
@@ -329,7 +334,9 @@ fn stored_rule_that_nests_deeper_than_the_json_default_loads() {
     let rule = "( defined a or defined b and ".repeat(32) + "defined c" + &" )".repeat(32);
     let text = format!("resource create x Dummy\nconstraint location x rule score=1 {rule}");
     let configuration = shimai_cluster::commands::load(&Configuration::default(), &text).unwrap().configuration;
-    let (at, by, message) = (shimai_cluster::status::Timestamp(0), String::new(), String::new());
+    let at = shimai_cluster::status::Timestamp(0);
+    let by = String::new();
+    let message = String::new();
     let revision = shimai_cluster::state::Revision { number: 0, at, by, sentence: message, configuration };
     let dir = tempfile::tempdir().unwrap();
     Store::create(dir.path(), header(), vec![Entry::Configure { from: 0, revision }]).unwrap();

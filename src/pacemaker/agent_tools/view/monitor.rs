@@ -46,7 +46,8 @@ impl ClusterView<'_> {
     }
 
     fn sections(&self) -> Vec<XmlBuilder> {
-        let (nodes, defaults) = (&self.configuration.nodes, &self.configuration.defaults);
+        let nodes = &self.configuration.nodes;
+        let defaults = &self.configuration.defaults;
         let resources =
             self.configuration.services.iter().map(|it| self.resource(it, defaults, InstanceSelector::Only));
         let attributes = nodes.iter().filter_map(|node| self.node_attributes(node));
@@ -61,7 +62,8 @@ impl ClusterView<'_> {
     }
 
     fn summary(&self) -> XmlBuilder {
-        let (options, revision) = (&self.configuration.options, self.state.revisions.last());
+        let options = &self.configuration.options;
+        let revision = self.state.revisions.last();
         let mut controller = XmlBuilder::new("current_dc").with_flag("present", self.leader.is_some());
         if let Some(leader) = self.leader {
             let number = self.state.members.get(leader).map_or(0, |member| member.number);

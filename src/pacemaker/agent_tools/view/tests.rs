@@ -23,14 +23,18 @@ node utilization a cpu=8
 fn state(text: &str) -> ClusterState {
     let mut state = ClusterState::default();
     for (number, node) in [(1, "a"), (2, "b")] {
-        let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+        let kind = MemberKind::Node;
+        let addresses = Vec::new();
+        let fingerprint = String::new();
         let member = Member { number, kind, addresses, fingerprint, incarnation: None };
         state.apply(LeaderId::default(), &Entry::Admit { node: node.into(), member }).unwrap();
         let report = Report::Joined { node: node.into(), daemon: None, at: None };
         state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
     }
     let configuration = commands::load(&effective::written(&state), text).unwrap().configuration;
-    let (at, by, description) = (Timestamp(0), String::new(), String::new());
+    let at = Timestamp(0);
+    let by = String::new();
+    let description = String::new();
     let revision = Revision { number: 0, at, by, sentence: description, configuration };
     state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
     state
@@ -46,8 +50,11 @@ fn cluster() -> ClusterState {
         ("b", "web", "monitor", 10, code::FAILED),
     ];
     for (call, (node, service, operation, interval, code)) in (1..).zip(records) {
-        let (operation, interval) = (operation.into(), Duration::from_secs(interval));
-        let (at, digests, peer) = (None, None, None);
+        let operation = operation.into();
+        let interval = Duration::from_secs(interval);
+        let at = None;
+        let digests = None;
+        let peer = None;
         let record = OperationRecord {
             call,
             operation,

@@ -81,7 +81,8 @@ impl<'a> Builder<'a> {
 
     fn run_batch(&mut self, mut steps: &[LocatedStep]) {
         while !steps.is_empty() {
-            let (saved, count) = (self.state.clone(), self.messages.len());
+            let saved = self.state.clone();
+            let count = self.messages.len();
             let failure = steps.iter().enumerate().find_map(|(index, (location, step))| {
                 self.location.clone_from(location);
                 Some((Some(index), self.apply(step).err()?))
@@ -155,7 +156,8 @@ impl<'a> Builder<'a> {
             // A CIB may name one of Linux-HA's plugins.
             ["stonith", "create", id, kind, ref rest @ ..] => {
                 let count = rest.iter().take_while(|word| word.contains('=')).count();
-                let (mut kind, mut parameters) = (kind.to_owned(), pairs(&rest[..count])?);
+                let mut kind = kind.to_owned();
+                let mut parameters = pairs(&rest[..count])?;
                 self.add_messages(replace_plugin(&mut kind, &mut parameters)?);
                 let head = [id.to_owned(), kind].into_iter().chain(joined(&parameters));
                 return self.run_command(&words("stonith create", head.chain(all[4 + count..].iter().cloned())));

@@ -39,7 +39,8 @@ impl Builder<'_> {
     }
 
     pub(super) fn create(&mut self, definition: &ResourceDefinition) -> Result<(), Omission> {
-        let (id, count) = (&definition.id, self.messages.len());
+        let id = &definition.id;
+        let count = self.messages.len();
         let command = self.create_command(definition)?;
         if definition.is_template {
             let exists = self.configuration().template(id).is_some();
@@ -71,11 +72,13 @@ impl Builder<'_> {
 
     fn create_command(&mut self, definition: &ResourceDefinition) -> Result<Words, Omission> {
         let ResourceDefinition { id, origin, .. } = definition;
-        let (mut agent, mut parameters) = (self.agents.full_name(&definition.agent), definition.parameters.clone());
+        let mut agent = self.agents.full_name(&definition.agent);
+        let mut parameters = definition.parameters.clone();
         if agent == "ocf:pacemaker:remote" {
             return Err(no_equivalent(&agent));
         }
-        let (mut messages, mut meta) = (Vec::new(), definition.meta.clone());
+        let mut messages = Vec::new();
+        let mut meta = definition.meta.clone();
         let mut head = if definition.is_template { "resource template create" } else { "resource create" };
         let mut written: Vec<OperationDefinition> =
             definition.operations.iter().map(|it| with_interval(it, *origin)).collect();
@@ -173,7 +176,8 @@ impl Builder<'_> {
         replaces: fn(&configuration::Operation, &configuration::Operation) -> bool,
     ) -> Result<(), Omission> {
         self.service(id)?;
-        let (mut meta, mut messages) = (Vec::new(), Vec::new());
+        let mut meta = Vec::new();
+        let mut messages = Vec::new();
         let operation = options::operation(&with_interval(written, SourceTool::Pcs), &mut meta, &mut messages);
         self.add_messages(messages);
         let Some(words) = operation.as_ref().map(operation_words) else { return Ok(()) };

@@ -108,7 +108,8 @@ fn rule(written: &[&str]) -> Result<Words, Omission> {
 
 /// Translates the condition that the words start with. Also returns how many words it has.
 pub(super) fn condition(all: &[&str]) -> Result<(Words, usize), Omission> {
-    let (mut translated, mut rest) = (Words::new(), all);
+    let mut translated = Words::new();
+    let mut rest = all;
     loop {
         let is_field = |word: &&&str| {
             let name = word.split_once('=').map_or("", |(name, _)| name);
@@ -187,7 +188,8 @@ fn order(id: &str, rest: &[&str]) -> Result<Words, Omission> {
     let options = [format!("kind={kind}"), format!("id={id}")].into_iter().chain(owned(&symmetrical));
     let body = match rest[..] {
         [first, then] => {
-            let (first, mut then) = (qualified(first), qualified(then));
+            let first = qualified(first);
+            let mut then = qualified(then);
             // As in the CIB, the second resource has the action of the first unless it names one.
             if let ([action, _], [_]) = (&first[..], &then[..]) {
                 then.insert(0, action.clone());
@@ -202,7 +204,9 @@ fn order(id: &str, rest: &[&str]) -> Result<Words, Omission> {
 /// `a ( b c ) d:promote` as `set ...` words. A bracket or a different role or action starts a new set.
 fn sets(tokens: &[&str], attribute: &str) -> Result<Words, Omission> {
     let mut translated = Words::new();
-    let (mut members, mut qualifier, mut options) = (Words::new(), None::<String>, Vec::<&str>::new());
+    let mut members = Words::new();
+    let mut qualifier = None::<String>;
+    let mut options = Vec::<&str>::new();
     let mut close = |members: &mut Words, qualifier: &Option<String>, options: &[&str]| {
         let options = options.iter().filter(|it| attribute == "action" || !it.starts_with("require-all="));
         let tail = options.map(|it| (*it).to_owned()).chain(qualifier.iter().map(|it| format!("{attribute}={it}")));

@@ -302,7 +302,9 @@ fn configure(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, Omis
 
 /// `fencing_topology [TARGET:] DEVICE[,DEVICE]...`: each word is one level. Without a target, it applies to all nodes.
 fn topology(words: &[&str]) -> Vec<ImportStep> {
-    let (mut steps, mut target, mut level) = (vec![command("stonith level clear", [""; 0])], "regexp%.*".to_owned(), 0);
+    let mut steps = vec![command("stonith level clear", [""; 0])];
+    let mut target = "regexp%.*".to_owned();
+    let mut level = 0;
     for word in words.iter().filter(|word| !word.starts_with("$id=")) {
         let pattern = word.strip_prefix("pattern:").map(|pattern| format!("regexp%{pattern}"));
         let attribute = word.strip_prefix("attr:").map(|pair| format!("attrib%{pair}"));
@@ -366,7 +368,8 @@ pub(super) fn definitions_first(steps: ImportSteps) -> ImportSteps {
         };
         first.insert(id.clone(), index);
     }
-    let (mut waiting, mut sorted) = (steps.into_iter().map(Some).collect::<Vec<_>>(), Vec::new());
+    let mut waiting = steps.into_iter().map(Some).collect::<Vec<_>>();
+    let mut sorted = Vec::new();
     (0..waiting.len()).for_each(|index| emit(index, 0, &mut waiting, &first, &mut sorted));
     sorted
 }

@@ -29,8 +29,9 @@ fn sections<'a>(
     implicit: &'a str,
     messages: &mut Vec<ImportStep>,
 ) -> Result<Vec<AttributeSection<'a>>, Omission> {
-    let (mut found, mut current, mut rest) =
-        (Vec::new(), AttributeSection { keyword: implicit, ..AttributeSection::default() }, words);
+    let mut found = Vec::new();
+    let mut current = AttributeSection { keyword: implicit, ..AttributeSection::default() };
+    let mut rest = words;
     while let Some((&word, after)) = rest.split_first() {
         rest = after;
         match (word, word.split_once('='), rest) {
@@ -131,7 +132,8 @@ pub(super) fn definition(words: &[&str], origin: SourceTool) -> Result<Vec<Impor
         }
         [keyword @ ("clone" | "ms" | "master"), id, inner, ref rest @ ..] => {
             let sections = sections(rest, "params", &mut messages)?;
-            let (meta, is_promotable) = (container_meta(id, &sections, &mut messages), keyword != "clone");
+            let meta = container_meta(id, &sections, &mut messages);
+            let is_promotable = keyword != "clone";
             let mut steps =
                 vec![ImportStep::Clone { id: Some(id.into()), inner: inner.into(), is_promotable, meta, origin }];
             conditional(&sections, Some(id), &mut steps);

@@ -96,7 +96,9 @@ pub(super) struct PcsArguments<'a> {
 
 impl<'a> PcsArguments<'a> {
     pub(super) fn parse(all: &[&'a str]) -> Self {
-        let (mut words, mut options, mut rest) = (Vec::new(), Vec::new(), all.iter().copied());
+        let mut words = Vec::new();
+        let mut options = Vec::new();
+        let mut rest = all.iter().copied();
         while let Some(word) = rest.next() {
             let is_score = word.trim_start_matches('-').parse::<Score>().is_ok();
             let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));

@@ -50,7 +50,8 @@ const CLONE_OPTIONS: [&str; 12] = [
 ];
 
 pub(super) fn steps(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
-    let (subcommand, words) = (arguments.words[0], &arguments.words[1..]);
+    let subcommand = arguments.words[0];
+    let words = &arguments.words[1..];
     let origin = SourceTool::Pcs;
     let each = |verb: &str, ids: &[&str]| ids.iter().map(|id| command("resource", [verb, id])).collect();
     Ok(match *words {
@@ -178,7 +179,8 @@ struct CloneWrapper<'a> {
 }
 
 fn create(id: &str, agent: String, words: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
-    let (origin, adds_only_monitors) = (SourceTool::Pcs, arguments.has("--no-default-ops"));
+    let origin = SourceTool::Pcs;
+    let adds_only_monitors = arguments.has("--no-default-ops");
     let mut definition =
         ResourceDefinition { id: id.into(), agent, origin, adds_only_monitors, ..ResourceDefinition::default() };
     let mut wrapper = sections(words, &mut definition, arguments.has("--future"))?;
@@ -226,7 +228,9 @@ fn sections<'a>(
     into: &mut ResourceDefinition,
     is_future: bool,
 ) -> Result<Option<CloneWrapper<'a>>, Omission> {
-    let (mut section, mut wrapper, mut is_master_flag) = ("", None::<CloneWrapper<'a>>, false);
+    let mut section = "";
+    let mut wrapper = None::<CloneWrapper<'a>>;
+    let mut is_master_flag = false;
     for &word in words {
         let found = word.split_once('=').filter(|(name, _)| !name.is_empty()).map(|(name, value)| pair(name, value));
         match (word, found, section, &mut wrapper) {

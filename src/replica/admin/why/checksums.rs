@@ -13,7 +13,8 @@ pub(crate) fn explain(name: &str, status: &ChecksumStatus) -> Vec<Finding> {
     if status.bad_blocks > 0 {
         let mut offsets: Vec<String> = status.bad_offsets.iter().map(u64::to_string).collect();
         offsets.extend((status.bad_blocks > offsets.len() as u64).then(|| "...".to_owned()));
-        let (kib, offsets) = (status.bad_blocks * 4, offsets.join(", "));
+        let kib = status.bad_blocks * 4;
+        let offsets = offsets.join(", ");
         let repair = Step::command(&["repair", &target, "--from", "NODE"]);
         found.push(Code::Replica.finding(
             name,

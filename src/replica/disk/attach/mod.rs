@@ -229,7 +229,8 @@ impl Backing {
         let (mut superblock, layout, additions) =
             candidate.map_err(|error| invalid_superblock(&error, &cx.resource.name))?;
         cx.disk.store.check_owner(cx.out, cx.disk.settings, device_bytes, &mut superblock)?;
-        let (contents, capacity) = (&mut cx.disk.store.contents, capacity(&layout, &facts));
+        let contents = &mut cx.disk.store.contents;
+        let capacity = capacity(&layout, &facts);
         contents.check_attach(cx.resource, cx.disk.settings, &superblock, capacity)?;
         self.read_stage(cx, command, Stage::ReadingLog(Box::new(superblock), layout, facts, additions));
         Ok(())

@@ -106,7 +106,8 @@ impl Checkpoints {
 
     /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one.
     pub(crate) fn settle(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
-        let (state, is_in_sync) = (&mut self.peers[peer.0], cx.peer_in_sync.is_some());
+        let state = &mut self.peers[peer.0];
+        let is_in_sync = cx.peer_in_sync.is_some();
         if std::mem::replace(&mut state.was_in_sync, is_in_sync) != is_in_sync {
             // Another peer may have the checkpoint.
             cx.out.needs_another_pass |= self.fetching.take_if(|_| self.fetched_from == Some(peer)).is_some();

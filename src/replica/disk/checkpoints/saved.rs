@@ -112,7 +112,8 @@ pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> 
         let [id, known_bytes, pages] = three(&mut rest)?;
         let mut changes = Changes::new(known_bytes);
         for _ in 0..pages {
-            let (number, page) = (rest.try_get_u64().ok()?, rest.first_chunk()?);
+            let number = rest.try_get_u64().ok()?;
+            let page = rest.first_chunk()?;
             changes.merge(number, page);
             rest.advance(page.len());
         }

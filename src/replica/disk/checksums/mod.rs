@@ -224,7 +224,8 @@ impl LocalDisk<'_> {
             return self.read(out, pending, range);
         }
         self.counters.sectors_read += range.sectors;
-        let (ticket, bytes) = (self.ticket(out.now, pending), range.start.byte()..range.end().byte());
+        let ticket = self.ticket(out.now, pending);
+        let bytes = range.start.byte()..range.end().byte();
         self.pending[ticket].is_read = true;
         self.with_layer(out, |layer, now, volume_bytes| {
             layer.read_to_compare(now, volume_bytes, ticket, bytes, may_confirm)
@@ -239,7 +240,8 @@ impl LocalDisk<'_> {
 
     /// Like [`Self::amend`], to make those blocks sure after the range was found equal.
     pub(crate) fn confirm_compared(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
-        let (ticket, bytes) = (self.ticket(out.now, pending), range.start.byte()..range.end().byte());
+        let ticket = self.ticket(out.now, pending);
+        let bytes = range.start.byte()..range.end().byte();
         self.with_layer(out, |layer, now, volume_bytes| layer.confirm_compared(now, volume_bytes, ticket, &bytes));
     }
 
@@ -272,7 +274,8 @@ impl LocalDisk<'_> {
 
     /// Asks whether a range is a hole. The disk is asked only if the table expects no data there.
     pub(crate) fn query_hole(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
-        let (offset, bytes) = (range.start.byte(), range.bytes());
+        let offset = range.start.byte();
+        let bytes = range.bytes();
         if self.has_checksums() {
             self.request(out, pending, Request::Holes(std::iter::once(offset..offset + bytes).collect()));
         } else {
@@ -353,7 +356,8 @@ fn disk_operation(area: Area, io: Io) -> DiskOperation {
 
 /// The requests that store the bad blocks of a write, and write the parts between them.
 fn split_at_bad_blocks(write: &Io, bad: &[(u64, u32)]) -> Vec<Request> {
-    let (mut requests, mut rest) = (Vec::new(), write.bytes());
+    let mut requests = Vec::new();
+    let mut rest = write.bytes();
     for &(block, expected) in bad {
         requests.extend(write.part(rest.start..block * BLOCK_BYTES).map(Request::Data));
         requests.push(Request::Amend(Amendment::StoreBad { block, expected }));

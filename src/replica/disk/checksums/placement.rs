@@ -138,13 +138,16 @@ impl Backing {
     /// Writes in flight have bypassed the new layer. That is harmless, because all its entries are unknown.
     fn create_table(&self, cx: &mut Context<'_>) {
         let Some(disk) = cx.disk.attached.as_mut() else { return };
-        let (options, id, usable) = (self.checksums.options, cx.random.next_u64(), disk.usable_bytes());
+        let options = self.checksums.options;
+        let id = cx.random.next_u64();
+        let usable = disk.usable_bytes();
         let anchor = match options.own_disk_bytes {
             Some(bytes) => Anchor::on_own_disk(id, usable, bytes, options.geometry),
             None => Anchor::at_end(id, usable, options.geometry),
         };
         let sectors = disk.superblock.effective_size_sectors.max(cx.disk.sectors).max(self.promised_sectors());
-        let (blocks, number) = (sectors.div_ceil(BLOCK_SECTORS), cx.facts.number);
+        let blocks = sectors.div_ceil(BLOCK_SECTORS);
+        let number = cx.facts.number;
         if let Some(anchor) = anchor.filter(|it| blocks <= it.blocks && blocks * BLOCK_SECTORS * SECTOR_BYTES <= usable)
         {
             disk.checksums.anchor = Some(anchor);
@@ -197,7 +200,9 @@ impl Backing {
 /// Starts to move the table to the end of the usable area, if it is not there.
 fn begin_move(cx: &mut Context<'_>, old: Anchor) {
     let Some(disk) = cx.disk.attached.as_mut().filter(|_| !old.is_on_own_disk()) else { return };
-    let (usable, old_end, number) = (disk.usable_bytes(), old.table_bytes().end, cx.facts.number);
+    let usable = disk.usable_bytes();
+    let old_end = old.table_bytes().end;
+    let number = cx.facts.number;
     let Some(new) = Anchor::at_end(old.id, usable, old.geometry).filter(|new| new.blocks > old.blocks) else { return };
     if new.offset < old_end {
         let more = old.geometry.usable_bytes_for(old_end).saturating_sub(usable).div_ceil(1024);

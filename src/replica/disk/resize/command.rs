@@ -82,7 +82,8 @@ impl Backing {
 
     fn check_resize(&self, cx: &Context<'_>, options: ResizeOptions) -> Result<(), Refusal> {
         use ConfigurationRefusal as C;
-        let (name, number) = (&cx.resource.name, cx.facts.number);
+        let name = &cx.resource.name;
+        let number = cx.facts.number;
         let transient = |message: &str| Err(Refusal::state(StateRefusal::InTransientState, message));
         if self.resize.command.is_some() || self.is_resizing() {
             return transient("another resize is in progress; try again");
@@ -190,7 +191,8 @@ impl Backing {
     /// Replies to a command that waited only for its size to become durable. It fails if the peer had less room.
     pub(crate) fn reply_with_size(&mut self, cx: &mut Context<'_>) {
         let Some(Resize { options, stage: Stage::AwaitingDurability, .. }) = self.resize.command else { return };
-        let (limit, size) = (options.limit(), cx.disk.sectors);
+        let limit = options.limit();
+        let size = cx.disk.sectors;
         let requested = if limit == 0 { cx.disk.attached.as_ref().map_or(size, Disk::capacity) } else { limit };
         let result = if size == requested {
             Ok(())
@@ -252,7 +254,9 @@ impl Backing {
 fn target_size(cx: &Context<'_>, options: ResizeOptions) -> Result<u64, Refusal> {
     use ConfigurationRefusal as C;
     let disk = cx.disk.attached.as_ref().expect("`check_resize` has found a disk");
-    let (room, limit, number) = (disk.capacity(), options.limit(), cx.facts.number);
+    let room = disk.capacity();
+    let limit = options.limit();
+    let number = cx.facts.number;
     let is_short_of_bitmap = disk.layout.usable_sectors < disk.facts.data_bytes / SECTOR_BYTES
         && disk.layout.placement != Placement::Internal;
     if limit > room && is_short_of_bitmap || limit == 0 && is_short_of_bitmap && room <= cx.disk.sectors {
@@ -272,7 +276,8 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions) -> Result<u64, Refusal>
         return Err(Refusal::configuration(C::ImplicitShrink, message));
     }
     for peer in cx.facts.peers() {
-        let (view, name) = (peer.view, cx.peer_names[peer.index]);
+        let view = peer.view;
+        let name = cx.peer_names[peer.index];
         let grows = sectors > cx.disk.sectors;
         if view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent {
             return Err(peer_has_no_disk(cx, peer.index));
@@ -294,7 +299,8 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions) -> Result<u64, Refusal>
 }
 
 fn peer_has_no_disk(cx: &Context<'_>, peer: PeerIndex) -> Refusal {
-    let (name, number) = (cx.peer_names[peer], cx.facts.number);
+    let name = cx.peer_names[peer];
+    let number = cx.facts.number;
     let message = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
     Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
         .next(format!("attach {}/{number}    (on {name})", cx.resource.name))

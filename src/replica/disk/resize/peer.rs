@@ -32,7 +32,8 @@ impl Backing {
         let is_awaited = self.resize_awaiting(peer).is_some();
         let is_request = theirs.c_size == 0;
         let is_reply = is_awaited && !is_request;
-        let (limit, sectors) = (self.resize.limit, cx.disk.sectors);
+        let limit = self.resize.limit;
+        let sectors = cx.disk.sectors;
         let follows = (is_request || is_reply || theirs.c_size != sectors) && theirs.d_size > 0;
         if follows && let Some(reason) = cx.disk.store.contents.reason_to_refuse_peer_size(cx, limit, theirs) {
             return (Outcome::StandAlone(peer, reason), None);
@@ -97,7 +98,9 @@ impl Backing {
     /// Resizes to the largest size up to `most` that both disks and all limits allow, or ends the connection if that is
     /// not possible now.
     pub(crate) fn follow_peer(&mut self, cx: &mut Context<'_>, index: PeerIndex, flags: u16, most: u64) -> Outcome {
-        let (peer, limit, device) = (cx.facts.peer(index), self.resize.limit, cx.disk.sectors);
+        let peer = cx.facts.peer(index);
+        let limit = self.resize.limit;
+        let device = cx.disk.sectors;
         let Some(disk) = cx.disk.attached.as_ref().filter(|_| peer.capacity > 0 && device > 0) else {
             return Outcome::Continue;
         };
@@ -146,7 +149,8 @@ impl Backing {
     /// Chooses the source for the resync of added space. The target enters WFSyncUUID at once, since the resync UUID
     /// may arrive at any time.
     fn plan_resync_of_added_space(&mut self, cx: &mut Context<'_>, peer: &PeerFacts, flags: u16) -> Outcome {
-        let (view, number) = (peer.view, cx.facts.number);
+        let view = peer.view;
+        let number = cx.facts.number;
         if flags & ZEROED != 0 {
             return Outcome::Continue;
         }

@@ -52,7 +52,9 @@ impl ZeroWriter {
         // A thin volume allocates each chunk that a piece covers only in part, so pieces end at round offsets.
         let most = (PIECE_SECTORS_MIN << self.doublings) - range.start.0 % PIECE_SECTORS_MIN;
         let piece = SectorRange { sectors: range.sectors.min(most), ..range };
-        let (offset, bytes, pending) = (piece.start.byte(), piece.bytes(), Pending::AddedSpace(disk.volume));
+        let offset = piece.start.byte();
+        let bytes = piece.bytes();
+        let pending = Pending::AddedSpace(disk.volume);
         disk.submit_direct(
             out,
             pending,

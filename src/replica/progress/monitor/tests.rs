@@ -134,8 +134,8 @@ fn extension_delays_the_verdict_on_a_silent_link_and_a_hung_disk() {
 
 #[test]
 fn pause_of_this_process_names_no_copy() {
-    let (mut monitor, silent): (_, Behaviour) =
-        (Monitor::default(), |it, _| it.link.as_mut().unwrap().receives = [Some(0); 3]);
+    let mut monitor = Monitor::default();
+    let silent: Behaviour = |it, _| it.link.as_mut().unwrap().receives = [Some(0); 3];
     for time in [Duration::ZERO, Duration::from_secs(60)] {
         monitor.observe(Instant::default() + time, &samples([HUNG, silent, HEALTHY], time), 1);
         assert!((0..3).all(|copy| monitor.fault(copy).is_none()));

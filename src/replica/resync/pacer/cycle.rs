@@ -104,7 +104,8 @@ impl Cycle {
     pub(super) fn on_load(&mut self, now: Instant, load: Load, base_latency: Duration, is_drained: bool) {
         let before = *self.counters.get_or_insert(load.requests);
         let requests: Requests = std::array::from_fn(|index| load.requests[index].saturating_sub(before[index]));
-        let (elapsed, is_active) = (now.since(self.since), requests != Requests::default());
+        let elapsed = now.since(self.since);
+        let is_active = requests != Requests::default();
         self.is_shared |= is_active;
         self.yielding = load.yielding;
         if self.phase == Phase::Resting {
@@ -158,7 +159,8 @@ impl Cycle {
     fn has_rested(&self, rest: Duration, in_rest: Requests, base_latency: Duration) -> bool {
         let (run, in_run) = self.run;
         let has_share = |(in_run, in_rest): (u64, u64)| {
-            let (in_run, in_rest) = (in_run as f64, in_rest as f64);
+            let in_run = in_run as f64;
+            let in_rest = in_rest as f64;
             (in_run + in_rest) * rest.as_secs_f64() >= APPLICATION_SHARE * in_rest * (run + rest).as_secs_f64()
         };
         let has_share_of_best = |index: usize| {

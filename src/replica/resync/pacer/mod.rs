@@ -182,7 +182,8 @@ impl Pacer {
             self.lowest[0] = Some(self.lowest[0].map_or(latency, |lowest| lowest.min(latency)));
         }
         let headroom = self.target_latency().div_duration_f64(latency);
-        let (requests, sectors) = (flight.requests, flight.range.sectors);
+        let requests = flight.requests;
+        let sectors = flight.range.sectors;
         match (flight.is_hole_query, completion) {
             (true, Completion::Dropped) => self.hole_queries.complete(1, requests, 2.0, HOLE_QUERIES_MAX / 2),
             (true, _) => self.hole_queries.complete(1, requests, headroom, HOLE_QUERIES_MAX),

@@ -135,7 +135,8 @@ impl Model {
     }
 
     fn run(&mut self, seconds: u64) -> Totals {
-        let (end, commits) = (self.now + seconds * SECOND, self.commits);
+        let end = self.now + seconds * SECOND;
+        let commits = self.commits;
         (self.copied, self.longest_commit) = (0, 0);
         while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= end) {
             let ((at, _), event) = next.remove_entry();
@@ -148,7 +149,8 @@ impl Model {
     }
 
     fn handle(&mut self, event: Event) {
-        let (now, path) = (self.instant(), self.path);
+        let now = self.instant();
+        let path = self.path;
         match event {
             Event::Tick => {
                 self.schedule(self.now + self.pacer.tick().as_micros() as u64, Event::Tick);
@@ -226,7 +228,8 @@ impl Model {
 /// Checks the resync's share of each path, and that the clients keep half of their rate.
 fn assert_shares(paths: &[Path], clients: Clients, resync_share: f64) {
     let measure = |path: &Path| {
-        let (alone, beside) = (Model::without_resync(*path, clients).run(30), Model::new(*path, clients).run(30));
+        let alone = Model::without_resync(*path, clients).run(30);
+        let beside = Model::new(*path, clients).run(30);
         (beside.share, beside.commits.max(1.0) / alone.commits.max(1.0))
     };
     let shares: Vec<(f64, f64)> = paths.iter().map(measure).collect();
@@ -330,7 +333,9 @@ fn resync_whose_disk_hangs_lets_other_resyncs_run() {
 
 #[test]
 fn rest_outlasts_a_disk_that_stays_slow_after_the_run() {
-    let (mut cycle, mut commits, mut rested) = (Cycle::new(Instant::default()), 0_u64, 0);
+    let mut cycle = Cycle::new(Instant::default());
+    let mut commits = 0_u64;
+    let mut rested = 0;
     for tick in 1..=1000_u64 {
         rested = if cycle.phase() == Phase::Resting { rested + 1 } else { 0 };
         // The client reaches its full rate of 50 per tick throughout the first rest, and 100 ms into each later one.

@@ -36,7 +36,8 @@ impl Window {
     /// `most`, and only while it is used.
     pub(super) fn complete(&mut self, amount: u64, in_flight: u64, headroom: f64, most: u64) {
         self.remove(amount);
-        let (wanted, step) = (in_flight as f64 * headroom.min(2.0), amount as f64);
+        let wanted = in_flight as f64 * headroom.min(2.0);
+        let step = amount as f64;
         self.size = if headroom >= 1.0 {
             wanted.min(most as f64).clamp(self.size, self.size + step)
         } else {

@@ -51,7 +51,8 @@ impl MultiCopyState {
 
     /// How the generation on the local disk relates to the grant record. `None` without a disk or a view.
     pub(super) fn classify_own(&self, volume: &Volume) -> Option<DiskMatch> {
-        let (number, generation) = (volume.settings.number.0, volume.own_generation()?);
+        let number = volume.settings.number.0;
+        let generation = volume.own_generation()?;
         Some(self.view.as_ref()?.generations.classify(number, &self.node_name, generation))
     }
 }

@@ -116,7 +116,8 @@ impl MultiCopyState {
     /// Requests the source's slots for a copy that is not compared. Returns true when no volume needs one.
     pub(super) fn fetch_source_slots(&mut self, cx: &mut Context<'_>, peer: PeerIndex) -> bool {
         let Some(source) = self.source_peer() else { return true };
-        let (node, mut has_all) = (self.node_of(peer), true);
+        let node = self.node_of(peer);
+        let mut has_all = true;
         for volume in self.volumes.indices() {
             let is_full =
                 matches!(self.readiness(&cx.volumes[volume], volume, peer), Readiness::Ready { is_full: true, .. });

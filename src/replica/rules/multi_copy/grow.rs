@@ -74,7 +74,8 @@ impl Growth {
     pub(super) fn report_size_if_due(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
         let is_changing = self.is_size_changing(&cx.volumes[volume]);
         if !is_changing && !self.is_measuring && std::mem::take(&mut self.owes_reply) {
-            let (sectors, capacity) = (cx.volumes[volume].device_sectors, cx.volumes[volume].own_capacity());
+            let sectors = cx.volumes[volume].device_sectors;
+            let capacity = cx.volumes[volume].own_capacity();
             cx.send_copy_message(volume, peer, CopyMessage::Grown { sectors, capacity });
         }
     }
@@ -153,7 +154,8 @@ impl MultiCopyState {
         if !is_idle || !cx.volumes[volume].has_disk() || needed <= cx.volumes[volume].own_capacity() {
             return;
         }
-        let (now, growth) = (cx.out.now, &mut self.volumes[volume].growth);
+        let now = cx.out.now;
+        let growth = &mut self.volumes[volume].growth;
         if self.schedule.is_reached(now, growth.measure_at) {
             growth.measure_at = now + MEASURE_INTERVAL;
             cx.out.actions.push(Action::Measure { volume: volume.0 });
@@ -240,9 +242,11 @@ impl MultiCopyState {
         requested: Option<u64>,
         capacities: &[(u64, NodeId)],
     ) -> Result<u64, Refusal> {
-        let (current, number) = (volume.device_sectors, volume.settings.number);
+        let current = volume.device_sectors;
+        let number = volume.settings.number;
         let room = capacities.iter().map(|(capacity, _)| *capacity);
-        let (least, most) = (room.clone().min().unwrap_or(current), room.max().unwrap_or(current));
+        let least = room.clone().min().unwrap_or(current);
+        let most = room.max().unwrap_or(current);
         // If only some disks have grown, the operator expects more than the current size.
         let largest = if least > current { least } else { most };
         let sectors =
@@ -299,7 +303,8 @@ impl Resource {
         let growth = &mut self.rules.copies_mut().volumes[volume].growth;
         let Some(rest) = growth.unzeroed.take_if(|_| !growth.zeroes.is_busy()) else { return };
         if rest.sectors == 0 {
-            let (differs, before) = (growth.differs, self.volumes[volume].device_sectors);
+            let differs = growth.differs;
+            let before = self.volumes[volume].device_sectors;
             self.set_size(volume, rest.end().0, differs);
             let disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
             return self.rules.copies().mark_added_space(disk, (before, rest.end().0));

@@ -62,7 +62,8 @@ impl Resource {
     /// node without a slot has the union of all slots. `None` without a usable disk.
     #[must_use]
     pub fn block_marks(&self, volume: usize, block: u64) -> Option<u32> {
-        let (volume, block) = (VolumeIndex(volume), BlockIndex(block));
+        let volume = VolumeIndex(volume);
+        let block = BlockIndex(block);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| self.volumes[volume].has_disk())?;
         let touches = |range: SectorRange| (range.blocks_touched().0..range.blocks_touched().1).contains(&block);
         if self.is_multi_copy() && self.rules.copies().pending_ranges(&self.requests, volume).any(touches) {

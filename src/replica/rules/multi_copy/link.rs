@@ -78,8 +78,8 @@ impl MultiCopyState {
     }
 
     fn send_status(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
-        let (status, now) =
-            (self.own_status(cx.role, &cx.volumes[volume], &cx.peers[peer].volumes[volume], volume), cx.out.now);
+        let status = self.own_status(cx.role, &cx.volumes[volume], &cx.peers[peer].volumes[volume], volume);
+        let now = cx.out.now;
         let lag = if status.is_primary {
             self.peer_lag(cx.volumes, &cx.peers[peer], peer, now)
         } else {

@@ -74,7 +74,8 @@ impl LockedReads {
         let range =
             SectorRange { start, sectors: BlockIndex(blocks.end).sector().0.min(local.device_sectors) - start.0 };
         self.started += 1;
-        let (id, kind) = (self.started, if purpose == Purpose::Repair { Kind::LocalWrite } else { Kind::ResyncRead });
+        let id = self.started;
+        let kind = if purpose == Purpose::Repair { Kind::LocalWrite } else { Kind::ResyncRead };
         let (held, is_granted) = local.conflicts.hold(range, kind, Owner::LockedRead(id));
         self.reads.insert(id, LockedRead { volume, range, held, purpose });
         if is_granted {

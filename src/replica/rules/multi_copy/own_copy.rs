@@ -319,8 +319,8 @@ impl MultiCopyState {
         let local = &mut cx.volumes[volume];
         self.update_extent_limit(local, volume);
         local.store.on_resync_started();
-        let (found, merge_number) =
-            (self.classify_own(local), self.view.as_ref().map(|it| it.generations.merge_number));
+        let found = self.classify_own(local);
+        let merge_number = self.view.as_ref().map(|it| it.generations.merge_number);
         let Some(disk) = local.usable_disk() else { return };
         match found {
             Some(DiskMatch::Current(number)) if Some(number) >= merge_number => {}
@@ -332,9 +332,11 @@ impl MultiCopyState {
 
     /// Begins the runs that the rate allows. Returns true when the disks have every write.
     fn copy_runs(&mut self, cx: &mut Context<'_>, source: PeerIndex) -> bool {
-        let (own, now) = (&mut self.own_copy, cx.out.now);
+        let own = &mut self.own_copy;
+        let now = cx.out.now;
         for volume in self.volumes.indices() {
-            let (local, next_block) = (&mut cx.volumes[volume], &mut own.progress[volume.0].next_block);
+            let local = &mut cx.volumes[volume];
+            let next_block = &mut own.progress[volume.0].next_block;
             if own.runs.is_empty() && local.next_run(self.node_id, *next_block).is_none() {
                 // The bits of a run that has failed are still set.
                 *next_block = 0;
@@ -369,7 +371,8 @@ impl MultiCopyState {
             self.own_copy.next_at = cx.out.now + RETRY_DELAY;
             return self.end_run(cx, id, false);
         };
-        let (local, offset) = (&mut cx.volumes[volume], range.start.byte());
+        let local = &mut cx.volumes[volume];
+        let offset = range.start.byte();
         let operation = if local.settings.discard_granularity > 0 && bad.is_empty() && is_zero(&payload) {
             DiskOperation::Zero { area: Area::Data, offset, bytes: range.bytes(), unmap: true, fua: false }
         } else {

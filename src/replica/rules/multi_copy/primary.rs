@@ -185,14 +185,16 @@ impl MultiCopyState {
 
     /// True if the copy is in the in-sync set, or the manager may have proposed that.
     fn must_stay_consistent(&self, peer: PeerIndex) -> bool {
-        let (members, node) = (&self.members, self.node_of(peer));
+        let members = &self.members;
+        let node = self.node_of(peer);
         members.counted.contains(node) || members.required.contains(node) && !self.peers[peer].has_joined_behind
     }
 
     /// How the generation in a peer's `Status` relates to the grant record.
     pub(super) fn classify_peer(&self, local: &Volume, volume: VolumeIndex, peer: PeerIndex) -> Option<DiskMatch> {
         let status = self.peers[peer].volumes[volume].status.filter(|status| is_attached(status.disk))?;
-        let (number, name) = (local.settings.number.0, &self.peers[peer].name);
+        let number = local.settings.number.0;
+        let name = &self.peers[peer].name;
         Some(self.view.as_ref()?.generations.classify(number, name, status.generation))
     }
 
@@ -280,7 +282,8 @@ impl MultiCopyState {
         volume: VolumeIndex,
         peer: PeerIndex,
     ) -> Result<(), Unexpected> {
-        let (node, next_write) = (self.node_of(peer), self.volumes[volume].writes.next_number());
+        let node = self.node_of(peer);
+        let next_write = self.volumes[volume].writes.next_number();
         let session = self.session_mut(volume, peer).filter(|it| it.stage == Stage::Offered).ok_or(Unexpected)?;
         if session.terms.source == node {
             (session.stage, session.first_write) = (Stage::Synchronized, Some(next_write));
@@ -327,7 +330,8 @@ impl MultiCopyState {
 
     /// Sends the record's generation and copies, if the copy has others.
     fn send_generation(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
-        let (generation, copies) = (self.current_generation(&cx.volumes[volume]), self.members.copies.0);
+        let generation = self.current_generation(&cx.volumes[volume]);
+        let copies = self.members.copies.0;
         let Some(session) = self.session_mut(volume, peer).filter(|it| it.stage >= Stage::Resyncing) else { return };
         if (session.terms.generation, session.terms.copies) != (generation, copies) {
             (session.terms.generation, session.terms.copies) = (generation, copies);
@@ -338,7 +342,8 @@ impl MultiCopyState {
     /// Removes the sessions of a link that has ended. Its unconfirmed writes are still in their epochs.
     pub(super) fn end_primary_sessions(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
         let Some(stage) = self.slowest_stage(peer) else { return };
-        let (now, state) = (cx.out.now, &mut self.peers[peer]);
+        let now = cx.out.now;
+        let state = &mut self.peers[peer];
         state.retry.on_session_ended(now, stage == Stage::Synchronized);
         if stage == Stage::Synchronized {
             state.current_until = Some(cx.peers[peer].log.oldest().unwrap_or(now));
@@ -392,7 +397,8 @@ impl Resource {
 
     fn begin_sessions_if_ready(&mut self, peer: PeerIndex) {
         let copies = self.rules.copies_mut();
-        let (node, members) = (copies.node_of(peer), copies.members);
+        let node = copies.node_of(peer);
+        let members = copies.members;
         let is_wanted = copies.peers[peer].is_member && (members.others - members.offline).contains(node);
         let is_ready = |volume| {
             matches!(copies.readiness(&self.volumes[volume], volume, peer), Readiness::Ready { .. })
@@ -429,7 +435,8 @@ impl Resource {
 /// The rest of a session.
 impl Resource {
     pub(super) fn on_synced(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Result<(), Unexpected> {
-        let (node, others) = (self.rules.copies().node_of(peer), self.rules.copies().members.others);
+        let node = self.rules.copies().node_of(peer);
+        let others = self.rules.copies().members.others;
         let has_bits = self.volumes[volume].bits_left(node) > 0;
         let session = self
             .rules

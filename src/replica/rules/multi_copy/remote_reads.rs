@@ -88,7 +88,8 @@ impl Resource {
     }
 
     pub(super) fn read_from_copy(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, reader: Reader) {
-        let (since, remote) = (self.out.now, &mut self.rules.copies_mut().remote_reads);
+        let since = self.out.now;
+        let remote = &mut self.rules.copies_mut().remote_reads;
         remote.started += 1;
         let id = REMOTE_READ | remote.started;
         remote.reads.insert(id, RemoteRead { volume, peer, range, since, reader });

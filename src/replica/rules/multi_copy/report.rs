@@ -128,8 +128,8 @@ impl Resource {
         let mut report = CopyReport::default();
         let Some(view) = &copies.view else { return report };
         let stored = |volume: VolumeIndex| {
-            let (number, generation) =
-                (self.volumes[volume].settings.number.0, copies.volumes[volume].stored_generation?);
+            let number = self.volumes[volume].settings.number.0;
+            let generation = copies.volumes[volume].stored_generation?;
             Some(view.generations.classify(number, &self.settings.node_name, generation))
         };
         report.view_number = view.number;

@@ -37,7 +37,8 @@ impl Resource {
     fn are_sessions_idle(&self, peer: PeerIndex) -> bool {
         let copies = self.rules.copies();
         let is_idle = |volume| {
-            let (local, state) = (&self.volumes[volume], &copies.volumes[volume]);
+            let local = &self.volumes[volume];
+            let state = &copies.volumes[volume];
             self.is_quiet(volume, None)
                 && self.requests.remote_pieces(volume, peer) == 0
                 && !local.healing.has_jobs()

@@ -92,7 +92,8 @@ impl Resource {
             state.remove_from_epoch(&mut self.peers[peer], peer);
             state.net[peer] = Net::Lost;
             // Another copy may have a write that has not reached the source.
-            let (volume, range) = (state.volume, state.range);
+            let volume = state.volume;
+            let range = state.range;
             self.local_disk(volume).mark_for(others, range);
         }
         self.close_sessions(reason, |_, _| true);

@@ -74,9 +74,10 @@ impl Resource {
         if !self.peers[peer].is_linked() {
             return;
         }
-        let (old, state) = (self.view(volume, peer), &copies.peers[peer]);
-        let (status, stage) =
-            (state.volumes[volume].status, copies.session(volume, peer).map(|session| session.stage()));
+        let old = self.view(volume, peer);
+        let state = &copies.peers[peer];
+        let status = state.volumes[volume].status;
+        let stage = copies.session(volume, peer).map(|session| session.stage());
         let is_source = stage == Some(Stage::Resyncing);
         let is_target = copies.is_copy_of(volume, peer) && copies.copy_stage(volume) == Some(CopyStage::Resyncing);
         let peer_isp = (is_source || is_target) && status.is_some_and(|status| status.is_paused);
@@ -110,7 +111,8 @@ impl Resource {
                 || copies.peers[*peer].is_member && copies.members.others.contains(copies.node_of(*peer))
         };
         self.peers.indices().filter(is_copy).min_by_key(|peer| {
-            let (view, left) = (self.view(volume, *peer), self.bits_left(volume, *peer));
+            let view = self.view(volume, *peer);
+            let left = self.bits_left(volume, *peer);
             (view.conn.is_connected(), view.conn == ConnectionState::Connected, view.pdsk, std::cmp::Reverse(left))
         })
     }

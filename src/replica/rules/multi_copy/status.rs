@@ -111,7 +111,8 @@ impl Resource {
         let has_shared_slot =
             self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
         let problem = copies.configuration_problem(&self.volumes).or_else(|| copies.handler_failure.clone());
-        let (node, is_alone) = (self.settings.node_name.clone(), copies.is_alone());
+        let node = self.settings.node_name.clone();
+        let is_alone = copies.is_alone();
         let status = CopyStatus { node, is_alone, has_shared_slot, problem, ..CopyStatus::default() };
         let Some(view) = &copies.view else { return Some(status) };
         let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);

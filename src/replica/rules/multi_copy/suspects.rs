@@ -100,7 +100,8 @@ impl Suspects {
     }
 
     pub(super) fn replace(&mut self, copies: NodeSet, ranges: Vec<Range<u64>>) {
-        let (mut ranges, mut gap) = (joined(ranges, 0), 1);
+        let mut ranges = joined(ranges, 0);
+        let mut gap = 1;
         while ranges.len() > CLEAR_RANGES_MAX {
             (ranges, gap) = (joined(ranges, gap), 2 * gap);
         }

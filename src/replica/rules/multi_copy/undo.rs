@@ -82,7 +82,8 @@ impl MultiCopyState {
         call: impl FnOnce(&mut Snapshots, &mut UndoContext<'_>) -> T,
     ) -> T {
         let local = cx.volumes[volume].parts(volume, cx.pending, cx.ready);
-        let (disk, resource_name) = (local.disk, self.name.as_str());
+        let disk = local.disk;
+        let resource_name = self.name.as_str();
         call(
             local.snapshots,
             &mut UndoContext { out: cx.out, disk, io: cx.undo, resource_name, is_managed: true, source: None },
@@ -150,7 +151,8 @@ impl MultiCopyState {
 
     /// Keeps in the disk record whether there are findings, and whether the snapshot was made for them.
     fn record_findings(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
-        let (suspects, local) = (self.volumes[volume].verify.suspects_mut(), &cx.volumes[volume]);
+        let suspects = self.volumes[volume].verify.suspects_mut();
+        let local = &cx.volumes[volume];
         let is_kept = !suspects.take_growth()
             && local.snapshots.has_live()
             && local.record.record().differences == DifferenceState::Kept;
@@ -173,7 +175,8 @@ impl MultiCopyState {
                 format!("volume {number}: cannot save the blocks that a repair would overwrite: {error}"),
             );
         }
-        let (id, is_ok) = (request.id, result.is_ok());
+        let id = request.id;
+        let is_ok = result.is_ok();
         if cx.role == Role::Primary {
             let node = self.node_id;
             self.with_verify(cx, volume, |verify, cx| verify.on_blocks_saved(cx, node, id, is_ok));
@@ -188,7 +191,8 @@ impl MultiCopyState {
         volume: VolumeIndex,
         request: &SaveRequest,
     ) -> Option<Result<(), StoreError>> {
-        let (local, state) = (&cx.volumes[volume], &self.volumes[volume]);
+        let local = &cx.volumes[volume];
+        let state = &self.volumes[volume];
         if !local.settings.split_brain_undo {
             return Some(Ok(()));
         }
@@ -226,7 +230,9 @@ impl MultiCopyState {
         volume: VolumeIndex,
         session: CopySession,
     ) -> Option<ImageReason> {
-        let (state, terms, view) = (&self.volumes[volume], session.terms(), self.view.as_ref()?);
+        let state = &self.volumes[volume];
+        let terms = session.terms();
+        let view = self.view.as_ref()?;
         if terms.is_required
             || !is_consistent(local.disk_state)
             || state.undo.has_pool_image
@@ -281,7 +287,8 @@ impl MultiCopyState {
         volume: VolumeIndex,
         peer: PeerIndex,
     ) -> Option<()> {
-        let (work, local) = (&self.volumes[volume].undo, &cx.volumes[volume]);
+        let work = &self.volumes[volume].undo;
+        let local = &cx.volumes[volume];
         if !work.overwrites_findings || !local.settings.split_brain_undo {
             return Some(());
         }

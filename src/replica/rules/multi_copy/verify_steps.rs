@@ -37,7 +37,8 @@ impl MultiCopyState {
         call: impl FnOnce(&mut Verify, &mut verify::Context<'_>) -> T,
     ) -> T {
         let own = if self.has_local_source() { NodeSet::of(self.node_id) } else { NodeSet::EMPTY };
-        let (current, mut nodes) = (own | self.copies_at(Stage::Synchronized), [None; PEER_SLOTS]);
+        let current = own | self.copies_at(Stage::Synchronized);
+        let mut nodes = [None; PEER_SLOTS];
         for peer in self.peers.indices() {
             nodes[peer] = self.peers[peer].is_member.then(|| self.node_of(peer));
         }
@@ -168,7 +169,8 @@ impl Resource {
     }
 
     pub(super) fn on_own_blocks_read(&mut self, volume: VolumeIndex, id: u64, data: Option<&[u8]>) {
-        let (node, digests) = (self.settings.node_id, data.map(digests_of).unwrap_or_default());
+        let node = self.settings.node_id;
+        let digests = data.map(digests_of).unwrap_or_default();
         self.with_copy_verify(volume, |verify, cx| verify.on_digests(cx, node, id, digests));
         self.rules.note_change(&mut self.out);
     }

@@ -31,8 +31,8 @@ impl MultiCopyState {
                 is_crash_witness: false,
             });
         }
-        let (session, node) =
-            (self.session(volume, peer).filter(|it| it.stage() > Stage::Offered)?, self.node_of(peer));
+        let session = self.session(volume, peer).filter(|it| it.stage() > Stage::Offered)?;
+        let node = self.node_of(peer);
         let equality = match session.stage() {
             Stage::Offered | Stage::ReceivingBitmap => Equality::Unknown,
             Stage::Synchronized if local.bits_left(node) == 0 => Equality::All,

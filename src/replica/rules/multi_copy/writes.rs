@@ -281,7 +281,8 @@ impl Resource {
             let state = &mut self.requests.writes[write];
             if !(state.net[peer] == Net::Written && Mutant::MarkOnlyUnwrittenWrites.active()) {
                 state.net[peer] = Net::Lost;
-                let (volume, range) = (state.volume, state.range);
+                let volume = state.volume;
+                let range = state.range;
                 let copies = NodeSet::of(self.rules.copies().node_of(peer));
                 self.local_disk(volume).mark_for(copies, range);
             }

@@ -156,7 +156,8 @@ impl Resource {
         let missing = crate::rules::pair::peer_request::full_sync_refusal(view, conn);
         let checked = crate::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err();
         if let Some(code) = missing.or(checked) {
-            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            let number = self.volumes[volume].settings.number;
+            let name = &self.peers[peer].settings.name;
             let message = format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
             return self
                 .out
@@ -176,7 +177,8 @@ impl Resource {
         let was_good = self.volumes[volume].disk_state > DiskState::Inconsistent;
         let right_role = self.role == if remote { Role::Primary } else { Role::Secondary };
         if !stand_alone || !right_role || !self.volumes[volume].has_disk() {
-            let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
+            let name = &self.settings.name;
+            let other = &self.peers[peer].settings.name;
             let advice = if stand_alone {
                 Advice::command(&["connect", name])
             } else {
@@ -248,11 +250,10 @@ impl Resource {
         }
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
-            let (rules, index) = (
-                self.volumes[volume].history_rules(&self.settings),
-                self.volumes[volume].generation_index(&self.peers[peer]),
-            );
-            let (random, primary) = (self.random.next_u64(), self.role == Role::Primary);
+            let rules = self.volumes[volume].history_rules(&self.settings);
+            let index = self.volumes[volume].generation_index(&self.peers[peer]);
+            let random = self.random.next_u64();
+            let primary = self.role == Role::Primary;
             let fresh = self.own_tuple(volume, peer).is_some_and(|own| own.current.is_just_created());
             let skip =
                 clear_bitmap && fresh && view.conn == ConnectionState::Connected && self.peers[peer].version() >= 90;

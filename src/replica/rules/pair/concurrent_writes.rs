@@ -151,7 +151,8 @@ impl Resource {
             .iter_mut()
             .for_each(|(_, own)| own.conflicting_peer_writes.retain(|other| *other != write));
         let range = self.receiver.write(write).header().range;
-        let (offset, bytes) = (range.start.byte(), range.bytes());
+        let offset = range.start.byte();
+        let bytes = range.bytes();
         let reason = "the write that was to come first has failed".into();
         self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
     }
@@ -164,7 +165,9 @@ impl Resource {
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
     pub(crate) fn on_conflict_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let state = self.receiver.write(write);
-        let (volume, is_over, is_wanted) = (state.header().volume, state.is_conflict_over(), !state.is_orphaned());
+        let volume = state.header().volume;
+        let is_over = state.is_conflict_over();
+        let is_wanted = !state.is_orphaned();
         let failed = result.is_err();
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Flush);
@@ -292,7 +295,8 @@ impl Resource {
     /// until it is redone.
     pub(crate) fn restart_at_queue_end(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
-        let (volume, range) = (state.volume, state.range);
+        let volume = state.volume;
+        let range = state.range;
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
         again.pin = state.pin.take();
         again.skip_partial_check();

@@ -416,10 +416,8 @@ impl Resource {
         repair: generation::Repair,
         other: &mut generation::Tuple,
     ) {
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             repair.apply(&mut disk.superblock.generations, index, rules, other);
         }

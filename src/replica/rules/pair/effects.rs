@@ -208,7 +208,8 @@ impl Resource {
     /// as unchanged. That disk may have failed writes that were acknowledged from this one, and only its activity log
     /// knows which. The bit is durable before the new generation.
     fn mark_last_peer_write(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (from, sectors) = (&mut self.peers[peer], self.volumes[volume].device_sectors);
+        let from = &mut self.peers[peer];
+        let sectors = self.volumes[volume].device_sectors;
         let Some(range) = from.volumes[volume].receiver.take_last_write(&from.settings, sectors) else { return };
         self.mark_out_of_sync(volume, range);
         if let Some(disk) = self.volumes[volume].usable_disk() {

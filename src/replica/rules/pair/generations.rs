@@ -171,7 +171,8 @@ impl Resource {
 
     /// True if the peer's last reported current generation equals the local one.
     pub(super) fn has_same_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let (own, theirs) = (self.own_tuple(volume, peer), self.peers[peer].volumes[volume].peer_tuple());
+        let own = self.own_tuple(volume, peer);
+        let theirs = self.peers[peer].volumes[volume].peer_tuple();
         own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
 
@@ -264,10 +265,8 @@ impl Resource {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed) {
             return;
         }
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
         }
@@ -346,10 +345,8 @@ impl Resource {
 
     /// Starts a new generation. Replies wait until it is durable.
     pub(crate) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let given = self.volumes[volume].generations.next_uuid.take().or_else(|| {
             self.commands.interim_generation(self.role, &self.lease, &mut self.random, &self.volumes[volume], volume)
         });

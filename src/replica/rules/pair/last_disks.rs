@@ -391,7 +391,8 @@ impl Resource {
 impl Peers {
     pub(crate) fn log_stale_disk(&self, out: &mut Output, volume: &Volume) {
         let Some(peer) = self.sole_peer() else { return };
-        let (number, name) = (volume.settings.number, &peer.settings.name);
+        let number = volume.settings.number;
+        let name = &peer.settings.name;
         out.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
     }
 }
@@ -449,8 +450,9 @@ mod tests {
         let tuple = |current, bitmap, history| {
             identifiers(GenerationId(current), GenerationId(bitmap), [GenerationId(history), GenerationId::NONE])
         };
-        let (seen, child, unrelated) =
-            (tuple(0x1000, 0, 0x900), tuple(0x2000, 0x1000, 0x900), tuple(0x7000, 0x6000, 0x5000));
+        let seen = tuple(0x1000, 0, 0x900);
+        let child = tuple(0x2000, 0x1000, 0x900);
+        let unrelated = tuple(0x7000, 0x6000, 0x5000);
         assert!(supersedes(&child, &seen) && supersedes(&unrelated, &seen));
         assert!(!supersedes(&seen, &seen) && !supersedes(&seen, &child));
     }

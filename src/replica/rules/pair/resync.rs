@@ -93,10 +93,8 @@ impl Resource {
         if conn == ConnectionState::Ahead && self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let target = self.peers[peer].volumes[volume].peer_tuple().map(|tuple| tuple.current).unwrap_or_default();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let generations = &mut disk.superblock.generations;
@@ -136,10 +134,8 @@ impl Resource {
     /// Ends a resync on the source: updates the generations if it was clean, then the state.
     pub(crate) fn finish_source(&mut self, volume: VolumeIndex, peer: PeerIndex, is_clean: bool) {
         self.peers[peer].volumes[volume].handshake.is_crash_witness = false;
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed = false;
         // The target will confirm nothing more.
@@ -213,10 +209,8 @@ impl Resource {
         self.volumes[volume].store.on_resync_started();
         let rate = self.resync_settings(volume, peer);
         let start = self.with_syncer(volume, peer, |syncer, context| syncer.start_target(context, rate));
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let source = self.peers[peer].volumes[volume].peer_tuple();
         let (Some(start), Some(disk)) = (start, self.volumes[volume].disk.as_mut()) else { return };
         let generations = &mut disk.superblock.generations;
@@ -246,10 +240,8 @@ impl Resource {
     /// Ends a resync on the target: adopts the source's generation if no block failed, then updates the state.
     pub(crate) fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
-        let (rules, index) = (
-            self.volumes[volume].history_rules(&self.settings),
-            self.volumes[volume].generation_index(&self.peers[peer]),
-        );
+        let rules = self.volumes[volume].history_rules(&self.settings);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         if summary.is_clean()
             && !Mutant::TargetKeepsGeneration.active()
             && let Some(source) = self.peers[peer].volumes[volume].peer_tuple()

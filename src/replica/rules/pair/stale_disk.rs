@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn interrupted_resync_resumes_although_the_targets_record_was_erased() {
-        let (mut source, mut target) = (side((1, 9), (2, 7), 100), side((3, 1), (0, 0), 200));
+        let mut source = side((1, 9), (2, 7), 100);
+        let mut target = side((3, 1), (0, 0), 200);
         (source.tuple.bitmap, source.tuple.history[0]) = (GenerationId(200), GenerationId(50));
         assert_eq!(strategy(&source, &target, Strategy::SourceBitmap), Some(Strategy::SourceFull));
         target.is_inconsistent = true;
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn reverted_disk_is_fully_resynced_even_if_it_looks_like_a_crashed_primary() {
-        let (own, peer) = (side((1, 9), (2, 7), 100), side((2, 6), (1, 8), 100));
+        let own = side((1, 9), (2, 7), 100);
+        let peer = side((2, 6), (1, 8), 100);
         for by_generations in [Strategy::NoSync, Strategy::SourceBitmap, Strategy::TargetBitmap] {
             assert_eq!(strategy(&own, &peer, by_generations), Some(Strategy::SourceFull));
         }
@@ -162,7 +164,8 @@ mod tests {
 
     #[test]
     fn disk_with_an_erased_record_is_trusted_unless_its_history_differs() {
-        let (mut own, peer) = (side((1, 9), (2, 7), 200), side((4, 0), (0, 0), 100));
+        let mut own = side((1, 9), (2, 7), 200);
+        let peer = side((4, 0), (0, 0), 100);
         assert_eq!(strategy(&own, &peer, Strategy::SourceBitmap), None);
         own.tuple.history[0] = GenerationId(50);
         assert_eq!(strategy(&own, &peer, Strategy::SourceBitmap), Some(Strategy::SourceFull));
@@ -181,7 +184,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..20_000 {
             let [own, peer] = [(); 2].map(|()| {
-                let (own, known) = ((random.u64(1..4), random.u64(..3)), (random.u64(..4), random.u64(..3)));
+                let own = (random.u64(1..4), random.u64(..3));
+                let known = (random.u64(..4), random.u64(..3));
                 let mut side = side(own, known, random.u64(1..3) * 100);
                 side.tuple.history[0] = GenerationId(random.u64(..2) * 50);
                 DiskSide { is_inconsistent: random.u8(..4) == 0, is_serving: random.bool(), ..side }

@@ -47,7 +47,8 @@ impl<'a> Template<'a> {
     /// Boots a guest with the address 10.77.0.`number`. A guest that has run before keeps its disks.
     pub(super) fn boot(&self, name: &'static str, number: usize) -> Guest {
         let dir = self.testbed.dir.path().join(format!("guest-{name}"));
-        let (namespace, interface) = (self.testbed.network.hub.clone(), format!("tap{number}"));
+        let namespace = self.testbed.network.hub.clone();
+        let interface = format!("tap{number}");
         if fs::create_dir(&dir).is_ok() {
             let tap = format!("ip tuntap add {interface} mode tap && ip link set {interface} master switch up");
             run(inside(&namespace, "sh").args(["-c", &tap]));

@@ -34,7 +34,8 @@ impl Cluster {
         guest.sh("systemctl set-environment SHIMAI_ALLOW_UNSAFE_POOLS=true");
         guest.sh("mount -t tmpfs state /var/lib/shimai && systemctl start shimaid && shimai cluster init lab --address 10.77.0.1");
         for (name, number, option) in [("bravo", 2, ""), ("charlie", 3, "--arbiter")] {
-            let (address, options) = (format!("10.77.0.{number}"), format!("--node {name} --run-dir /run/{name}"));
+            let address = format!("10.77.0.{number}");
+            let options = format!("--node {name} --run-dir /run/{name}");
             guest.sh(&format!("ip address add {address}/24 dev eth0"));
             guest.sh(&format!("systemd-run -u {name} -p Type=notify shimaid {options} --state-dir /run/{name}-state"));
             guest.sh(&format!("shimai cluster token | shimai {options} cluster join --address {address} {option}"));

@@ -42,7 +42,8 @@ impl<'a> Pair<'a> {
         let template = Template::new(testbed, 0, modules);
         let nodes: Vec<Guest> = (0..2).map(|side| boot_node(&template, side)).collect();
         let bmcs = [0, 1].map(|side| {
-            let (address, dir) = (format!("192.0.2.{}", 11 + side), &nodes[side].dir);
+            let address = format!("192.0.2.{}", 11 + side);
+            let dir = &nodes[side].dir;
             run(inside(&testbed.network.hub, "ip").args(["address", "add", &address, "dev", "switch"]));
             bmc(&testbed.network.hub, &address, dir, CHASSIS, dir.join(PID_FILE).display())
         });

@@ -32,8 +32,8 @@ fn boot(lab: &VolumeLab, disk: &Printed) -> Machine {
     let drive = disk.word("if=virtio,").replace("reconnect-delay=300", RECONNECT_DELAY);
     let line = format!("-accel tcg -cpu Westmere -m 640 -object {} -drive {drive}", disk.word("tls-creds-x509,"));
     let hardware = Hardware { arguments: Vec::from_iter(line.leak().split(' ')).leak(), command_timeout: TIMEOUT };
-    let (place, image) =
-        (Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() }, Image::build());
+    let place = Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() };
+    let image = Image::build();
     let guest = Machine::power_on_with(hardware, "delta", &image, lab.scratch(), place);
     guest.wait_until_ready();
     guest

@@ -206,7 +206,8 @@ impl Invocation {
             Command::DeleteSnapshot | Command::Rollback => (Target::Other, self.snapshot.as_str()),
             _ => (Target::Other, self.node),
         };
-        let (command, goal) = (self.command.name().into(), self.goal(edit.state));
+        let command = self.command.name().into();
+        let goal = self.goal(edit.state);
         let volume = (self.command != Command::Evacuate).then(|| self.volume.into());
         let record = RequestRecord { command, volume, object: Some(object.into()), ..RequestRecord::default() };
         let id = Submission { record, target, ..Submission::default() }

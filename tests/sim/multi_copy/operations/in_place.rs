@@ -24,7 +24,8 @@ pub(super) struct Restart {
 impl Simulation {
     /// Stops the replica. If the run's clients cannot wait, it asks the scheduler for that instead.
     pub(super) fn stop_for_conversion(&mut self, host: HostId, state: &ClusterState, operation: u64) {
-        let (name, node) = (self.resource, NAMES[host]);
+        let name = self.resource;
+        let node = NAMES[host];
         let can_clients_wait = match catalog::holder(state, name) == Some(node) {
             true => {
                 self.profile.converts_in_place

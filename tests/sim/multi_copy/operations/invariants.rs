@@ -74,7 +74,8 @@ impl Simulation {
     /// Follows a committed transaction.
     pub(in crate::multi_copy) fn on_catalog_changed(&mut self, before: &ClusterState) {
         let state = Arc::clone(self.log.state());
-        let (old, new) = (self.volume_in(before), self.volume_in(&state));
+        let old = self.volume_in(before);
+        let new = self.volume_in(&state);
         let [ended, running] = [old, new].map(|volume| volume?.operation.as_ref());
         self.note(|| format!("CATALOG {:x?} {:?}", shape(new), running.map(|it| (&it.kind, it.nodes.keys()))));
         if let Some(operation) = ended.filter(|it| running.is_none_or(|running| running.id != it.id)) {
@@ -204,7 +205,8 @@ impl Simulation {
         let since = || self.log.states().filter(|state| state.catalog.version > *base);
         let mut lifetime = since().map_while(|state| Some((state, self.volume_in(state)?)));
         let is_deleted = since().any(|state| self.volume_in(state).is_none());
-        let (node, snapshot) = (invocation.node, &invocation.snapshot);
+        let node = invocation.node;
+        let snapshot = &invocation.snapshot;
         let has_reached_aim = |(state, volume): (&ClusterState, &Volume)| match invocation.command {
             Command::AddDiskless => volume.diskless_hosts.contains_key(node),
             Command::Attach => volume.attachment.as_ref().is_some_and(|it| it.node == node && it.device.is_some()),

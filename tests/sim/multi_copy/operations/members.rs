@@ -35,7 +35,8 @@ pub(super) fn restricted_nodes(state: &ClusterState) -> impl Iterator<Item = &St
 
 impl Invocation {
     pub(super) fn plan_for_members(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), Error> {
-        let (state, node) = (edit.state, self.node);
+        let state = edit.state;
+        let node = self.node;
         match self.command {
             Command::Evacuate => {
                 let mut trial = Edit::new(state, Timestamp(0), 0);
@@ -121,7 +122,8 @@ impl Simulation {
     /// Runs `cluster leave` on the leader, which removes the node's vote and then its entry.
     fn continue_departure(&mut self, leader: HostId, state: &ClusterState) {
         let Some(departure) = self.history.departure.as_mut() else { return };
-        let (host, node) = (departure.host, NAMES[departure.host]);
+        let host = departure.host;
+        let node = NAMES[departure.host];
         if self.now < departure.since + LEAVE_DELAY
             || !state.members.contains_key(node)
             || catalog::is_online(state, node)
@@ -136,7 +138,8 @@ impl Simulation {
             }
             self.count(Command::Leave.name());
         }
-        let (others, now) = ((0..self.hosts.len()).filter(|it| *it != host).collect(), self.clock(leader).as_nanos());
+        let others = (0..self.hosts.len()).filter(|it| *it != host).collect();
+        let now = self.clock(leader).as_nanos();
         let Some(daemon) = &mut self.hosts[leader].daemon else { return };
         if !state.leaving.contains(node) {
             self.propose_through(leader, Entry::Leave { node: node.into() });

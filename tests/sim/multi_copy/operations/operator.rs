@@ -98,7 +98,8 @@ impl Simulation {
         self.queue_change(host, Box::new(move |edit| invocation.submit(edit, &offers).map(Some)));
         if self.faults.is_active && self.now >= self.faults.busy_until && self.rng.chance(100) {
             // The member then misses the end of its command.
-            let (at, duration) = (self.rng.below(200 * MILLISECOND), self.rng.within(SECOND, 4 * SECOND));
+            let at = self.rng.below(200 * MILLISECOND);
+            let duration = self.rng.within(SECOND, 4 * SECOND);
             let fault = *self.rng.pick(&[Fault::Isolate, Fault::Exclude]);
             let step = Step { at, fault, hosts: [host; 2], duration, requests: 1 };
             self.after(at, Scheduled::Step(step));
@@ -107,8 +108,11 @@ impl Simulation {
 
     /// Draws arguments that usually fit the volume.
     pub(super) fn draw_arguments(&mut self, command: Command) -> Invocation {
-        let (source, volumes) = (self.other_volume(), &self.log.state().catalog.volumes);
-        let (rng, volume, all) = (&mut self.rng, volumes.get(self.resource), &NAMES[..self.hosts.len()]);
+        let source = self.other_volume();
+        let volumes = &self.log.state().catalog.volumes;
+        let rng = &mut self.rng;
+        let volume = volumes.get(self.resource);
+        let all = &NAMES[..self.hosts.len()];
         let [node, old] = [!matches!(command, Command::AddCopy | Command::AddDiskless | Command::ReplaceCopy), true]
             .map(|needs_copy| {
                 let fits = |node: &&str| volume.is_some_and(|it| it.host(node).is_some()) == needs_copy;

@@ -84,7 +84,8 @@ impl Simulation {
     /// Reads the metadata of a stopped copy, like `read_stopped_disk`.
     pub(super) fn inspect_disk(&self, host: HostId) -> Result<StoppedDisk, String> {
         let storage = &self.hosts[host].storage;
-        let (device, layout) = (&storage.devices[storage.metadata_device(0)], &storage.layouts[0]);
+        let device = &storage.devices[storage.metadata_device(0)];
+        let layout = &storage.layouts[0];
         let superblock = crate::crash_image::superblock(&device.view, layout, device.bytes)?;
         // The bitmap of so small a volume has one page.
         let mut slots = vec![vec![0; layout.slot_words(BLOCK * SECTOR)]; layout.max_peers as usize];

@@ -72,7 +72,8 @@ impl Simulation {
 
     /// Returns `None` if the change is refused or changes nothing.
     fn begin_attempt(&mut self, host: HostId, state: &ClusterState, change: &Change) -> Option<Attempt> {
-        let (id, mut edit) = (self.rng.next(), Edit::new(state, date(self.now), self.rng.next()));
+        let id = self.rng.next();
+        let mut edit = Edit::new(state, date(self.now), self.rng.next());
         let command = change(&mut edit).inspect_err(|error| {
             self.note(|| format!("{}: REFUSED {error}", NAMES[host]));
             self.count("commands refused");

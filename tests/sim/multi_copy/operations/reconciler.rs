@@ -17,7 +17,8 @@ pub(super) struct Duties {
 impl Simulation {
     /// Shows the daemon's state to its reconciler, and asserts that the audit finds nothing.
     pub(super) fn reconcile(&mut self, host: HostId) {
-        let (now, own) = (self.clock(host), &mut self.hosts[host]);
+        let now = self.clock(host);
+        let own = &mut self.hosts[host];
         let (Some(daemon), Duties { reconciler, stepping }) = (&own.daemon, &mut own.tasks.duties) else { return };
         let reconciler = reconciler.get_or_insert_with(|| Reconciler::new(NAMES[host].into(), daemon.incarnation));
         reconciler.observe(&daemon.state, daemon.has_quorum);

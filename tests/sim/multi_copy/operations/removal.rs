@@ -10,7 +10,8 @@ use crate::multi_copy::simulation::{HostId, NAMES, Simulation, host_of};
 impl Simulation {
     /// Returns `None` until the disk is gone.
     pub(super) fn continue_removal(&mut self, host: HostId, disk: &Disk) -> Option<()> {
-        let (state, own) = (self.current_state(host)?, &self.hosts[host]);
+        let state = self.current_state(host)?;
+        let own = &self.hosts[host];
         if self.is_running(host) && own.pool.selected == Some(disk.id) && own.definition.has_copy(NAMES[host]) {
             return None;
         }

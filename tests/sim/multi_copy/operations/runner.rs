@@ -55,8 +55,10 @@ const FURTHER_GROUPS: &[&[Command]] = &[
 
 /// Adds the other commands and faults, and sometimes a second volume.
 fn profile(seed: u64) -> Profile {
-    let (mut profile, mut rng) = (basic_profile(seed), Rng::new(seed).fork(69));
-    let (mut commands, has_two_volumes) = (profile.operations.commands, rng.chance(200));
+    let mut profile = basic_profile(seed);
+    let mut rng = Rng::new(seed).fork(69);
+    let mut commands = profile.operations.commands;
+    let has_two_volumes = rng.chance(200);
     commands.extend(*rng.pick(FURTHER_GROUPS));
     commands.extend(rng.chance(300).then(|| *rng.pick(&Command::ALL)));
     profile.faults.extend(rng.chance(300).then_some(Fault::ThreadDeath));
@@ -71,8 +73,10 @@ fn profile(seed: u64) -> Profile {
 
 /// One volume with the first 14 commands. The recorded seeds depend on every number that this draws.
 fn basic_profile(seed: u64) -> Profile {
-    let (mut base, mut rng) = (Profile::draw(seed, Features::default()).seeded(), Rng::new(seed).fork(68));
-    let (hosts, mut commands) = (rng.within(3, 4) as usize, rng.pick(GROUPS).to_vec());
+    let mut base = Profile::draw(seed, Features::default()).seeded();
+    let mut rng = Rng::new(seed).fork(68);
+    let hosts = rng.within(3, 4) as usize;
+    let mut commands = rng.pick(GROUPS).to_vec();
     commands.extend((0..rng.within(1, 4)).map(|_| *rng.pick(&Command::ALL[..14])));
     base.volume.placement = Placement::FlexibleExternal;
     Profile {

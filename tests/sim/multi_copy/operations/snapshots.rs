@@ -65,10 +65,12 @@ impl Simulation {
 
     /// Builds the node's part of a snapshot that is taken, from the capture or from another node's part.
     fn store_part(&mut self, host: HostId, state: &ClusterState, snapshot: &Snapshot) {
-        let (node, new) = (NAMES[host], |stamps| NewDisk { size: snapshot.size, stamps, ..NewDisk::default() });
+        let node = NAMES[host];
+        let new = |stamps| NewDisk { size: snapshot.size, stamps, ..NewDisk::default() };
         if let Some(part) = snapshot.parts.get(node).filter(|it| !it.is_ready && it.incarnation == state.start_of(node))
         {
-            let (id, new) = (part.disk.id, new(self.history.images[&snapshot.id].clone()));
+            let id = part.disk.id;
+            let new = new(self.history.images[&snapshot.id].clone());
             let outcome = if self.does_pool_fail() {
                 Err("the pool is full".into())
             } else {

@@ -139,8 +139,8 @@ impl Simulation {
         let peers = replica.resource.status(self.clock(host)).peers;
         let mut disconnected = peers.iter().filter(|peer| peer.connection < ConnectionState::Connected);
         if disconnected.all(|peer| !volume.copies.contains_key(&peer.name) || is_left_out(&peer.name)) {
-            let (sectors, assume_peer_has_space) =
-                (Some(size / SECTOR), volume.copies.keys().any(|it| is_left_out(it)));
+            let sectors = Some(size / SECTOR);
+            let assume_peer_has_space = volume.copies.keys().any(|it| is_left_out(it));
             self.admin_command(
                 host,
                 Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false, force: false },
@@ -222,10 +222,8 @@ impl Simulation {
         });
         let condition = problems.map(|problems| StorageCondition::up(None, problems)).unwrap_or_default();
         if StorageReport::stored(&state.status, node, self.resource).unwrap_or_default().condition != condition {
-            let (name, value) = (
-                storage::attribute(self.resource),
-                Some(StorageReport { condition, ..StorageReport::default() }.encode()),
-            );
+            let name = storage::attribute(self.resource);
+            let value = Some(StorageReport { condition, ..StorageReport::default() }.encode());
             self.propose_through(host, Entry::Report(Report::Attribute { node: node.into(), name, value }));
         }
         let has_failed =

@@ -67,7 +67,8 @@ impl History {
 impl Model {
     /// Lets an operator, the leader or the holder act while `node` is offline.
     pub(super) fn continue_without(&mut self, node: &'static str, name: &'static str) {
-        let (other, replica) = (NODES[self.below(3)], self.cluster.grantee(node));
+        let other = NODES[self.below(3)];
+        let replica = self.cluster.grantee(node);
         let is_holder = holder(&self.cluster.state, name) == Some(node);
         match self.below(5) {
             0 if is_holder && self.running.contains_key(&(other, name)) => _ = self.cluster.grant(name, other),
@@ -115,7 +116,8 @@ fn absent_hosts_catch_up_and_are_never_in_sync_with_old_data() {
 /// The random events nearly always fail over before a rollback ends.
 #[test]
 fn absent_hosts_keep_their_grants_through_a_rollback() {
-    let (mut cluster, mut history) = (Cluster::with_copies(2), History::default());
+    let mut cluster = Cluster::with_copies(2);
+    let mut history = History::default();
     cluster.add_snapshot("data", "s", &NODES[..2]);
     cluster.lose("a");
     let planned = cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers));

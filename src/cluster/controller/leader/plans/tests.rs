@@ -69,7 +69,9 @@ impl Cluster {
 
     fn on_request(&mut self, node: String, request: NodeRequest) {
         let NodeOperation::Call { call, terms, .. } = request.operation else { panic!("no role changes: {request:?}") };
-        let (service, operation, interval) = (call.service, call.operation, call.interval);
+        let service = call.service;
+        let operation = call.operation;
+        let interval = call.interval;
         if interval.is_zero() {
             let description = format!("{operation} {service} on {node}");
             self.calls.push(description.clone());

@@ -40,7 +40,8 @@ impl Fixture {
             }
             report
         });
-        let (now, orders) = (Instant::default(), Vec::new());
+        let now = Instant::default();
+        let orders = Vec::new();
         let mut fixture = Self { controller, sample, now, view: None, report, applies_views: true, orders };
         fixture.advance(POLL_INTERVAL);
         fixture.call(1, "start");

@@ -182,7 +182,8 @@ fn leaving_holder_keeps_the_role_until_its_successor_has_the_colocated_volume() 
             constraint colocation add Promoted log-clone with Promoted data-clone
             {command}"
         ));
-        let (mut edit, nodes) = (Edit::new(&sample.state, Timestamp(0), 2), in_sync.split(' ').map(str::to_owned));
+        let mut edit = Edit::new(&sample.state, Timestamp(0), 2);
+        let nodes = in_sync.split(' ').map(str::to_owned);
         edit.change_grant("log", GrantChange::Seed { nodes: nodes.collect(), generation: 0x1000 });
         let entry = edit.into_entry(2, "a").unwrap();
         sample.state.apply(crate::state::LeaderId::default(), &entry).unwrap();

@@ -95,7 +95,8 @@ fn takeover_keeps_the_in_sync_set_and_the_base_and_begins_a_generation() {
     assert_eq!((sample.in_sync().as_str(), sample.record().counted["b"]), ("a b c", sample.grantee("b").incarnation));
     assert_eq!(sample.copies().generations(sample.record()).current(0).0, Sample::BASE + 4);
     assert_eq!(sample.record().generations[&0], GenerationChain { current: Sample::BASE, parents: Vec::new() });
-    let (grantee, after) = (sample.grantee("c"), sample.record().epoch);
+    let grantee = sample.grantee("c");
+    let after = sample.record().epoch;
     let unchecked = GrantEntry::Grant { grantee, after, generations: BTreeMap::new(), expiry_checked_by: None };
     assert_eq!(sample.apply_grant(unchecked), refused(GrantRefusal::Judgement));
 }
@@ -145,7 +146,8 @@ fn force_keeps_the_base_and_moves_the_site() {
     let mut sample = held_by_a("a b | c", 2, "a b");
     sample.force_to("c").unwrap();
     assert_eq!(sample.copies().merge_number, sample.copies().number, "every copy merges its slots");
-    let (record, copies) = (sample.record(), sample.copies());
+    let record = sample.record();
+    let copies = sample.copies();
     assert_eq!((sample.in_sync().as_str(), copies.set.site, copies.number), ("c", 1, 2));
     assert_eq!(
         (record.current()[&0], &record.forced[0].lost, &record.before_force),
@@ -185,7 +187,8 @@ fn hour_of_generations_keeps_the_state_small_and_an_absent_copy_current() {
     let mut sample = held_by_a("a b c", 2, "a b");
     store(&mut sample, 1, "a b c").unwrap();
     let size = |sample: &Sample| serde_json::to_string(&sample.state).unwrap().len();
-    let (before, first) = (size(&sample), sample.copies().generations(sample.record()).current(0));
+    let before = size(&sample);
+    let first = sample.copies().generations(sample.record()).current(0);
     for number in 2..400 {
         let entry = copy_entry("data", CopyEntry::Advance { claim: sample.claim() });
         sample.apply(&entry).unwrap();
@@ -265,8 +268,9 @@ fn stored_entries_apply_and_give_the_stored_record() {
         let value = Some(value.to_string());
         StoredEntry::from(Entry::Report(Report::Attribute { node: "alpha".into(), name: name.into(), value }))
     };
-    let (mut state, by, incarnation) =
-        (ClusterState::default(), LeaderId::default(), Incarnation { counter: 1, random: 1 });
+    let mut state = ClusterState::default();
+    let by = LeaderId::default();
+    let incarnation = Incarnation { counter: 1, random: 1 };
     carrier("#catalog", &fixture["transaction"]).apply_to(&mut state, by).unwrap().unwrap();
     let grantee = Grantee { node: "alpha".into(), incarnation };
     let grant = GrantEntry::Grant { grantee, after: 1, generations: BTreeMap::new(), expiry_checked_by: None };

@@ -65,12 +65,16 @@ impl Fixture {
     }
 
     fn grant(&mut self, node: &str, expiry_checked_by: Option<LeaderId>) -> GrantEntry {
-        let (grantee, after, generations) = (self.grantee(node), self.record().epoch, self.generations());
+        let grantee = self.grantee(node);
+        let after = self.record().epoch;
+        let generations = self.generations();
         GrantEntry::Grant { grantee, after, generations, expiry_checked_by }
     }
 
     fn force(&mut self, node: &str, lost: &[&str], expiry_checked_by: Option<LeaderId>) -> GrantEntry {
-        let (grantee, version, generations) = (self.grantee(node), self.record().version, self.generations());
+        let grantee = self.grantee(node);
+        let version = self.record().version;
+        let generations = self.generations();
         GrantEntry::Force {
             grantee,
             lost: nodes(lost),
@@ -149,7 +153,8 @@ fn takeover_is_refused_unless_the_writing_leader_saw_the_lease_expire() {
 #[test]
 fn late_grant_is_refused_after_another_grant() {
     let mut fixture = Fixture::new();
-    let (late, prompt) = (fixture.grant("b", Some(LEADER)), fixture.grant("a", Some(LEADER)));
+    let late = fixture.grant("b", Some(LEADER));
+    let prompt = fixture.grant("a", Some(LEADER));
     fixture.apply(prompt).unwrap();
     assert_eq!(fixture.apply(late), Err(GrantRefusal::Epoch { expected: 1, found: 2 }));
 }
@@ -167,7 +172,8 @@ fn only_the_latest_incarnation_of_an_in_sync_node_is_granted() {
 #[test]
 fn holder_proposal_that_commits_late_is_refused() {
     let mut fixture = Fixture::new();
-    let (late_drop, drop) = (fixture.drop("b"), fixture.drop("b"));
+    let late_drop = fixture.drop("b");
+    let drop = fixture.drop("b");
     fixture.apply(drop).unwrap();
     let record = fixture.record();
     assert_eq!(

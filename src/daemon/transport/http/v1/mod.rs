@@ -76,7 +76,8 @@ async fn respond(server: &HttpServer, client: Client, head: &Parts, body: Incomi
     input.body = limits::read_body(body).await?;
     let request = route.decode(&input)?;
     guard::check_values(&request)?;
-    let (caller, progress) = (client.caller(user.as_ref()), Arc::new(ReplySink::discarding()));
+    let caller = client.caller(user.as_ref());
+    let progress = Arc::new(ReplySink::discarding());
     if route.is_change() {
         tracing::info!(caller = caller.name, "over HTTP: {method} {}", head.uri);
     }

@@ -78,7 +78,8 @@ impl MultiCopyState {
     fn schedule_clear_bits_during_resync(&mut self, out: &mut Output, volume: VolumeIndex) {
         let is_resyncing =
             self.peers.indices().any(|peer| self.session(volume, peer).is_some_and(|it| it.stage == Stage::Resyncing));
-        let (now, clear_at) = (out.now, &mut self.volumes[volume].comparisons.clear_at);
+        let now = out.now;
+        let clear_at = &mut self.volumes[volume].comparisons.clear_at;
         *clear_at = is_resyncing.then(|| clear_at.unwrap_or(now + CLEAR_INTERVAL));
         if clear_at.take_if(|at| self.schedule.is_reached(now, *at)).is_some() {
             self.schedule_clear_bits(out, volume, self.members.others);

@@ -342,7 +342,8 @@ fn with_resynced_rot() -> impl Iterator<Item = Lab> {
         lab.isolate(1);
         lab.drop_copy(1);
         lab.command(0, Command::Down).unwrap();
-        let (disk, crc) = (&mut lab.nodes[0].disk, shimai_checksums::block_crc(&[1; 4096]).to_be_bytes());
+        let disk = &mut lab.nodes[0].disk;
+        let crc = shimai_checksums::block_crc(&[1; 4096]).to_be_bytes();
         let entry = disk.windows(4).position(|bytes| bytes == crc).expect("the table has the checksum");
         disk[entry] ^= 1;
         damage(&mut lab, &[0]);

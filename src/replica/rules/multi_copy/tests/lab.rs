@@ -111,7 +111,8 @@ pub(super) fn truncated_disk() -> Vec<u8> {
 
 fn disk_with(format: Format, slots: u32, edit: impl FnOnce(&mut Superblock)) -> Vec<u8> {
     let layout = Layout::compute(format, Placement::Internal, DEVICE_BYTES as u64, slots, Striping::default()).unwrap();
-    let (mut disk, mut superblock) = (vec![0; DEVICE_BYTES], Superblock::fresh(&layout));
+    let mut disk = vec![0; DEVICE_BYTES];
+    let mut superblock = Superblock::fresh(&layout);
     edit(&mut superblock);
     let mut put = |offset: u64, bytes: &[u8]| disk[offset as usize..][..bytes.len()].copy_from_slice(bytes);
     put(layout.superblock, &superblock.encode());
@@ -252,15 +253,16 @@ impl Lab {
 
     /// Adds a local copy with a blank disk, and gives it to the running nodes as a peer.
     pub(super) fn add_copy(&mut self) {
-        let (new, mut host) = (self.nodes.len(), CopyHost::default());
-        host.node_id = new as u8;
+        let new = self.nodes.len();
+        let host = CopyHost { node_id: new as u8, ..CopyHost::default() };
         self.view.set.hosts.insert(name(new), host);
         self.view.generations.number += 1;
         self.view.generations.oldest.insert(name(new), self.view.generations.number);
         self.publish();
         self.start_node(formatted_disk(Format::V09, 4, false));
         for node in 0..new {
-            let (index, settings) = (self.nodes[node].peers.len(), self.peer_settings(node, new));
+            let index = self.nodes[node].peers.len();
+            let settings = self.peer_settings(node, new);
             self.nodes[node].peers.push(new);
             self.call(node, |resource, now, actions| resource.set_peer(now, index, settings, actions).unwrap());
         }
@@ -410,7 +412,8 @@ impl Lab {
     }
 
     pub(super) fn read_undo_snapshot(&mut self, node: usize, block: u64) -> Result<Vec<u8>, RequestError> {
-        let (id, range) = (self.next_id(), SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS });
+        let id = self.next_id();
+        let range = SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS };
         self.handle(node, Event::UndoRead { id: RequestId(id), volume: 0, range });
         self.await_reply(id)
     }
@@ -541,7 +544,8 @@ impl Lab {
             return self.handle(node, Event::Disk { ticket, result });
         };
         let socket = self.sockets.get_mut(id).unwrap();
-        let (node, event) = (socket.node, socket.events.pop_front().unwrap());
+        let node = socket.node;
+        let event = socket.events.pop_front().unwrap();
         if matches!(event, Event::Closed { .. }) {
             self.sockets.remove(id);
         }
@@ -553,7 +557,8 @@ impl Lab {
     }
 
     pub(super) fn call(&mut self, node: usize, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>)) {
-        let (state, mut actions) = (&mut self.nodes[node], Vec::new());
+        let state = &mut self.nodes[node];
+        let mut actions = Vec::new();
         call(&mut state.resource, self.now, &mut actions);
         state.resource.check();
         if let Some(report) = state.resource.take_copy_report() {

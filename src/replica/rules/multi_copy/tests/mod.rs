@@ -270,7 +270,8 @@ fn diskless_primary_continues_on_another_copy_and_resyncs_the_first() {
 #[test]
 fn verify_names_the_outvoted_copy_and_repair_uses_the_majority() {
     for mut lab in labs("ccc").chain(labs("dccc")) {
-        let (first, last) = (lab.nodes.len() - 3, lab.nodes.len() - 1);
+        let first = lab.nodes.len() - 3;
+        let last = lab.nodes.len() - 1;
         (*lab.stored(first, 3), *lab.stored(last, 100), *lab.stored(last, 101)) = (9, 9, 9);
         assert_eq!(verify(&mut lab).outvoted_kib, BTreeMap::from([(name(first), 4), (name(last), 8)]));
         lab.repair().unwrap();
@@ -369,7 +370,8 @@ fn commands_for_a_pair_and_changes_of_the_primarys_disk_are_refused() {
 /// Writes to a few blocks under random cuts, restarts and failovers. Each write has a higher byte than the one before.
 fn run_with_faults(hosts: &str, seed: u8) {
     const USED_BLOCKS: usize = 4;
-    let (mut lab, mut writes) = (Lab::new(hosts, seed), Vec::new());
+    let mut lab = Lab::new(hosts, seed);
+    let mut writes = Vec::new();
     let candidates: Vec<usize> = (0..hosts.len()).filter(|node| hosts.as_bytes()[*node] != b'r').collect();
     for byte in 1..=60 {
         let block = lab.random_below(USED_BLOCKS) as u64;
@@ -378,7 +380,8 @@ fn run_with_faults(hosts: &str, seed: u8) {
             lab.step();
             lab.assert_differences_are_marked(USED_BLOCKS as u64);
         }
-        let (node, holder) = (lab.random_below(hosts.len()), lab.holder());
+        let node = lab.random_below(hosts.len());
+        let holder = lab.holder();
         let fault = lab.random_below(16);
         match fault {
             0 | 1 => lab.cut_sockets(node),

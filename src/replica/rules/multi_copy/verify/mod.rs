@@ -117,7 +117,8 @@ impl Verify {
         members: &Members,
         is_primary: bool,
     ) -> Option<VerifyStatus> {
-        let (compared, findings) = (self.results.compared(), self.results.findings());
+        let compared = self.results.compared();
+        let findings = self.results.findings();
         let outvoted =
             |node| Some((names_of(view, NodeSet::of(node)).pop()?, findings.outvoted_blocks(node) * BLOCK_KIB));
         (!compared.is_empty() || is_primary && self.suspects().exist()).then(|| VerifyStatus {
@@ -138,7 +139,8 @@ impl Verify {
 impl Verify {
     /// Starts a verify of the sectors `start..stop`. If one runs and there is no `start`, only its end changes.
     pub(super) fn begin(&mut self, cx: &Context<'_>, start: Option<u64>, stop: Option<u64>) -> Result<(), Refusal> {
-        let (name, blocks) = (cx.resource_name, cx.local.blocks());
+        let name = cx.resource_name;
+        let blocks = cx.local.blocks();
         let end = stop.map_or(blocks, |stop| stop.div_ceil(BLOCK_SECTORS).min(blocks));
         if let Some(run) = self.run.as_mut().filter(|run| start.is_none() && !run.is_recheck()) {
             run.set_end(end);
@@ -157,7 +159,8 @@ impl Verify {
     }
 
     pub(super) fn begin_recheck_if_due(&mut self, cx: &Context<'_>) {
-        let (comparable, blocks) = (cx.comparable(), 0..cx.local.blocks());
+        let comparable = cx.comparable();
+        let blocks = 0..cx.local.blocks();
         let is_possible = comparable.len() > 1 && self.suspects().exist() && !self.is_busy();
         if is_possible && self.results.prepare_recheck(comparable, blocks.clone()) {
             self.start(cx, blocks, true);
@@ -282,7 +285,8 @@ impl Verify {
             return Err(busy());
         }
         if let Some(from) = from.filter(|from| self.has_findings() && !compared.contains(*from)) {
-            let (name, compared) = (cx.names(NodeSet::of(from)), cx.names(compared));
+            let name = cx.names(NodeSet::of(from));
+            let compared = cx.names(compared);
             let message =
                 format!("the verify has compared no copy on {name}; --from takes one of these nodes: {compared}");
             return Err(repair::refusal(cx, message));

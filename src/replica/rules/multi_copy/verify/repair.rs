@@ -93,10 +93,12 @@ impl Repair {
     /// Has the blocks of a finding saved by every current copy that is not known to have their new contents.
     fn request_saving(&mut self, cx: &mut Context<'_>, finding: &Finding) -> Result<(), Refusal> {
         let sources = self.from.filter(|from| !finding.majority.contains(*from)).map_or(finding.majority, NodeSet::of);
-        let (targets, source) = (cx.current - sources, sources.iter().find_map(|node| cx.peer_of(node)));
+        let targets = cx.current - sources;
+        let source = sources.iter().find_map(|node| cx.peer_of(node));
         self.saving = Some(if Mutant::RepairBeforeBlocksSaved.active() { NodeSet::EMPTY } else { targets });
         for node in targets.iter() {
-            let (id, blocks) = (self.number, finding.blocks.clone());
+            let id = self.number;
+            let blocks = finding.blocks.clone();
             match (cx.peer_of(node), source) {
                 (Some(peer), _) if cx.peers[peer].has_feature(Features::COPY_RECOVERY) => {
                     let message = Extension::Copy(CopyMessage::SaveBlocks { id, blocks });

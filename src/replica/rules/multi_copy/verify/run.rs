@@ -83,7 +83,8 @@ impl Run {
     }
 
     pub(super) fn request_chunks(&mut self, cx: &mut Context<'_>, suspects: &Suspects) {
-        let (now, rate_kib) = (cx.out.now, cx.local.settings.resync.max_rate_kib);
+        let now = cx.out.now;
+        let rate_kib = cx.local.settings.resync.max_rate_kib;
         let interval = Duration::from_secs(CHUNK_BLOCKS * BLOCK_KIB).checked_div(rate_kib).unwrap_or_default();
         for blocks in self.to_heal.drain(..) {
             let id = cx.read(&blocks, Purpose::HealAndCompare);

@@ -200,7 +200,8 @@ impl PeerSplitBrain {
             Listener::Accepting { establish, deadline } if establish.is_complete() => {
                 let Pair { data, meta, data_reader: reader, .. } =
                     perform(context.out, context.peer, |_, steps| establish.finish(steps));
-                let (version, features) = (PROTOCOL_BEFORE_AGREEMENT, Features::NONE);
+                let version = PROTOCOL_BEFORE_AGREEMENT;
+                let features = Features::NONE;
                 let session = Session { sockets: [data, meta], reader, version, features, phase: Phase::Features };
                 session.send(context.out, &Packet::ConnectionFeatures(context.own_features));
                 Listener::Handshaking { session: Box::new(session), deadline }

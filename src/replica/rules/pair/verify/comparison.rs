@@ -109,7 +109,9 @@ impl Verifier<'_> {
             if is_reply { (Stage::Due, Kind::ResyncRead) } else { (Stage::Waiting, Kind::ResyncPending) };
         let key = self.comparisons.vacant_key();
         let (held, is_granted) = context.locks.hold(range, kind, Owner::Comparison(key));
-        let (volume, peer, peer_digest) = (context.disk.volume, context.peer, Bytes::new());
+        let volume = context.disk.volume;
+        let peer = context.peer;
+        let peer_digest = Bytes::new();
         self.comparisons.insert(Comparison {
             volume,
             peer,
@@ -185,7 +187,8 @@ impl Verifier<'_> {
 
     /// Abandons the volume's open comparisons and queued verify requests when the verify ends.
     pub(super) fn abandon_comparisons(&mut self, context: &mut Context<'_>) {
-        let (volume, peer) = (context.disk.volume, context.peer);
+        let volume = context.disk.volume;
+        let peer = context.peer;
         context.receiver.drop_verify_requests(volume);
         let open = self.comparisons.iter().filter(|(_, state)| state.is_open(volume, peer));
         for key in open.map(|(key, _)| key).collect::<Vec<_>>() {

@@ -135,7 +135,8 @@ impl VerifyWaiters {
 
     /// The reply to a command that waits for the verify.
     fn reply(&self, context: &Context<'_>) -> Result<(), Refusal> {
-        let (name, other) = (context.resource_name, &context.peer_settings.name);
+        let name = context.resource_name;
+        let other = &context.peer_settings.name;
         let number = context.disk.settings.number;
         let kib = |blocks: u64| blocks * BLOCK_BYTES / 1024;
         let (message, next) = match self.last {
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn sample_starts_at_the_first_differing_byte() {
-        let (local, mut peer) = (vec![1; 4096], vec![1; 4096]);
+        let local = vec![1; 4096];
+        let mut peer = vec![1; 4096];
         (peer[100], peer[4000]) = (2, 3);
         let sample = DifferenceSample::new(8192, &local, &peer);
         assert_eq!((sample.compared, sample.differing_bytes, sample.offset), (8192..12288, 2, 8292));

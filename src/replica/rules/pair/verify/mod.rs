@@ -110,7 +110,9 @@ impl Verify {
     }
 
     fn status(&self, now: Instant) -> SyncStatus {
-        let (total, left, done) = (self.total(), self.left(), self.total() - self.left());
+        let total = self.total();
+        let left = self.left();
+        let done = self.total() - self.left();
         let (since, before) = self.marks.oldest();
         let rate = if self.marks.is_idle(now) { 0 } else { rate_kib(before.saturating_sub(left), now.since(since)) };
         let elapsed = now.since(self.started);
@@ -201,8 +203,10 @@ impl<'a> Verifier<'a> {
     /// Ends a verify that has compared its whole range, and logs the result.
     pub(crate) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
         let Some(verify) = self.end(context) else { return Outcome::Continue };
-        let (seconds, compared) = (context.out.now.since(verify.started).as_secs(), verify.findings.compared());
-        let (number, out) = (context.disk.settings.number, &mut *context.out);
+        let seconds = context.out.now.since(verify.started).as_secs();
+        let compared = verify.findings.compared();
+        let number = context.disk.settings.number;
+        let out = &mut *context.out;
         out.log(LogLevel::Info, format!("volume {number}: online verify done ({} KiB in {seconds} s)", compared * 4));
         if verify.skipped > 0 {
             let skipped = verify.skipped;
@@ -222,7 +226,8 @@ impl<'a> Verifier<'a> {
     /// it stopped.
     pub(crate) fn abort(&mut self, context: &mut Context<'_>) {
         if self.end(context).is_some() {
-            let (number, sector) = (context.disk.settings.number, BlockIndex(self.state.resume_at).sector().0);
+            let number = context.disk.settings.number;
+            let sector = BlockIndex(self.state.resume_at).sector().0;
             context.out.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));
         }
     }

@@ -348,7 +348,8 @@ impl<'a> Repairer<'a> {
         if job.repaired_blocks > 0 {
             self.state.samples.clear();
             differences::save_marks(context);
-            let (number, other) = (context.disk.settings.number, &context.peer_settings.name);
+            let number = context.disk.settings.number;
+            let other = &context.peer_settings.name;
             let kib = job.repaired_blocks * BLOCK_BYTES / 1024;
             let message = match job.task {
                 Task::Source => format!("volume {number}: repair copied {kib} KiB to {other}"),
@@ -368,8 +369,10 @@ impl<'a> Repairer<'a> {
 
 /// Why a job cannot begin, or cannot go on.
 fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
-    let (view, number) = (context.facts.view, context.disk.settings.number);
-    let (name, other) = (context.resource_name, &context.peer_settings.name);
+    let view = context.facts.view;
+    let number = context.disk.settings.number;
+    let name = context.resource_name;
+    let other = &context.peer_settings.name;
     let (code, message, next) = if view.conn != ConnectionState::Connected {
         let code = if view.conn < ConnectionState::Connected {
             StateRefusal::NeedConnection
@@ -379,7 +382,8 @@ fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
         let state = view.conn;
         (code, format!("volume {number} is {state}, not Connected"), "why")
     } else if !context.facts.are_both_current() {
-        let (own, theirs) = (view.disk, view.pdsk);
+        let own = view.disk;
+        let theirs = view.pdsk;
         let message = format!(
             "volume {number} is {own} here and {theirs} on {other}; a repair needs two UpToDate disks and no resize"
         );
@@ -400,7 +404,8 @@ fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
 }
 
 fn failure(context: &Context<'_>, reason: &str) -> Refusal {
-    let (name, number) = (context.resource_name, context.disk.settings.number);
+    let name = context.resource_name;
+    let number = context.disk.settings.number;
     let message = format!("the repair of volume {number} stopped: {reason}");
     Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("why {name}"))
 }

@@ -83,7 +83,8 @@ impl Repairer<'_> {
             if task == Task::Source { (Stage::Due, Kind::ResyncRead) } else { (Stage::Unsent, Kind::ResyncPending) };
         let key = self.runs.vacant_key();
         let (held, is_granted) = context.locks.hold(range, kind, Owner::Repair(key));
-        let (volume, peer) = (context.disk.volume, context.peer);
+        let volume = context.disk.volume;
+        let peer = context.peer;
         self.runs.insert(Run { volume, peer, task, range, held, stage, payload: Bytes::new(), is_abandoned: false });
         if is_granted {
             context.locks.make_ready(Owner::Repair(key));
@@ -106,7 +107,8 @@ impl Repairer<'_> {
             self.send_step(context, RepairStep::Read(first.0..end.0));
         } else if let Task::Target { .. } = task {
             context.disk.counters.sectors_written += range.sectors;
-            let (offset, payload) = (range.start.byte(), std::mem::take(&mut run.payload));
+            let offset = range.start.byte();
+            let payload = std::mem::take(&mut run.payload);
             let operation = DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: true };
             context.disk.submit(context.out, context.snapshots, Pending::Repair(key), operation);
         } else {

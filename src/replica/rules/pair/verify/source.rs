@@ -85,7 +85,8 @@ impl Verifier<'_> {
         range: VerifyRange,
         rate: ResyncSettings,
     ) -> Outcome {
-        let (blocks, now) = (context.disk.blocks(), context.out.now);
+        let blocks = context.disk.blocks();
+        let now = context.out.now;
         let from = range.start.map_or(self.state.resume_at, |sector| Sector(sector).block().0);
         // Before protocol version 90, the target expects the whole volume.
         let first = if context.facts.version < 90 { 0 } else { from.min(blocks.saturating_sub(1)) };
@@ -94,7 +95,8 @@ impl Verifier<'_> {
         let controller = Controller::new(rate);
         let source = Source { controller, cursor: first, open: BTreeMap::new(), tick_at: Some(now), allowance: 0 };
         self.state.running = Some(Verify::new(now, first..end, Side::Source(Box::new(source))));
-        let (number, sector) = (context.disk.settings.number, BlockIndex(first).sector());
+        let number = context.disk.settings.number;
+        let sector = BlockIndex(first).sector();
         context.out.log(LogLevel::Info, format!("volume {number}: starting online verify from sector {sector}"));
         self.on_tick(context)
     }
@@ -103,7 +105,8 @@ impl Verifier<'_> {
     pub(crate) fn on_tick(&mut self, context: &mut Context<'_>) -> Outcome {
         let now = context.out.now;
         let Some(verify) = &mut self.state.running else { return Outcome::Continue };
-        let (mark, left) = (verify.marks.recent(), verify.left());
+        let mark = verify.marks.recent();
+        let left = verify.left();
         let Some(source) = verify.source().filter(|source| source.tick_at.is_some_and(|at| at <= now)) else {
             return Outcome::Continue;
         };
@@ -125,7 +128,9 @@ impl Verifier<'_> {
         let most = u64::from(context.peer_settings.buffers_max) * BLOCK_SECTORS / 2;
         while budget >= BLOCK_SECTORS {
             let Some(verify) = &mut self.state.running else { return };
-            let (first, end, next) = (verify.blocks.start, verify.blocks.end, verify.findings.next());
+            let first = verify.blocks.start;
+            let end = verify.blocks.end;
+            let next = verify.findings.next();
             let Some(source) = verify.source() else { return };
             if source.open.get(&first).is_some_and(|key| self.comparisons[*key].is_unsent()) {
                 // The target treats the first request that it receives as the start, and counts from there.
@@ -202,8 +207,11 @@ impl Verifier<'_> {
 }
 
 fn explain_refusal(context: &Context<'_>, code: StateRefusal) -> Refusal {
-    let (view, settings) = (context.facts.view, context.peer_settings);
-    let (name, other, number) = (context.resource_name, &settings.name, context.disk.settings.number);
+    let view = context.facts.view;
+    let settings = context.peer_settings;
+    let name = context.resource_name;
+    let other = &settings.name;
+    let number = context.disk.settings.number;
     let text = code.text();
     let (detail, next) = match code {
         StateRefusal::NeedConnection if view.conn == ConnectionState::StandAlone => {
