@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(found("conf.d/none.res"), [""; 0]);
         std::os::unix::fs::symlink("cycle", dir.path().join("cycle")).unwrap();
         assert_eq!(found("cycle/*.res"), ["cycle/*.res"], "the directory cannot be listed");
-        assert_eq!(read(&format!("{root}/conf.d/b.res")).unwrap(), b"b.res");
+        assert_eq!(read(format!("{root}/conf.d/b.res")).unwrap(), b"b.res");
         assert!(read(root).is_err());
     }
 }

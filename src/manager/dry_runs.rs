@@ -38,9 +38,8 @@ impl Manager {
     }
 
     fn reply_with_effects(&self, reports: Vec<Report>) -> AdminReply {
-        let mut verdict = Verdict::default();
         // These commands also work while the scheduler fails.
-        verdict.effects = contain(|| effects_of_reports(&self.consensus.latest(), reports, now())).unwrap_or_default();
-        AdminReply::of_dry_run(verdict, true)
+        let effects = contain(|| effects_of_reports(&self.consensus.latest(), reports, now())).unwrap_or_default();
+        AdminReply::of_dry_run(Verdict { effects, ..Verdict::default() }, true)
     }
 }

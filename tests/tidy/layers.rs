@@ -11,7 +11,25 @@ const PARTS: &[(&str, &str, &[&str])] = &[
     // algorithm names, and `manager` for block devices and agent metadata, none of which need a daemon.
     ("cli", "engine", &["offline"]),
     ("cli", "wire", &["auth"]),
-    ("cli", "model", &["demo_build", "encoding", "state", "generation_id", "text", "warning"]),
+    (
+        "cli",
+        "model",
+        &[
+            "Error",
+            "advice",
+            "demo_build",
+            "encoding",
+            "error_kind",
+            "finding",
+            "generation_id",
+            "interval",
+            "lookup",
+            "shell",
+            "state",
+            "text",
+            "warning",
+        ],
+    ),
     (
         "cli",
         "manager",

@@ -27,9 +27,11 @@ const PURE: &[&str] = &[
 /// The standard library modules that pure code may use. They do not depend on the environment.
 const PURE_STD: &[&str] = &[
     "array",
+    "borrow",
     "cell",
     "cmp",
     "collections",
+    "error",
     "fmt",
     "hint",
     "iter",

@@ -256,7 +256,7 @@ mod tests {
             ("p", directory("/dev/shm/p"), "a", "on a disk"),
             ("p", PoolKind::Lvm { group: "--config".into() }, "a", "not a valid LVM name"),
             ("p", PoolKind::LvmThin { group: "vg".into(), pool: "a/b".into() }, "a", "not a valid LVM name"),
-            ("p", directory("/p"), "a,d", "not a member"),
+            ("p", directory("/p"), "a,d", "there is no node \"d\""),
             ("p", directory("/p"), "arbiter", "is an arbiter"),
             ("p", directory("/p"), "", "c, which is offline"),
         ];
@@ -293,7 +293,7 @@ mod tests {
         let mut edit = Edit::new(&state, Timestamp(2), 2);
         let refusal = |edit: &mut Edit<'_>, name| delete_pool(edit, name).unwrap_err().message;
         assert!(refusal(&mut edit, "default").contains("cannot be deleted"));
-        assert!(refusal(&mut edit, "slow").contains("no pool slow"));
+        assert!(refusal(&mut edit, "slow").contains("there is no pool \"slow\""));
         edit.catalog.volumes.insert("data".into(), Volume { pool: "fast".into(), ..Volume::default() });
         assert!(refusal(&mut edit, "fast").ends_with("use it: data"));
         edit.catalog.volumes.clear();

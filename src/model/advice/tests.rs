@@ -1,3 +1,5 @@
+//! Tests of how advice is printed and sent.
+
 use super::*;
 
 #[test]

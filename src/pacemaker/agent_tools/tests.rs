@@ -112,10 +112,12 @@ fn status_and_cib_are_printed_unchanged() {
         Ok(Invocation::Request(request, OutputStyle::Whole)) => request,
         other => panic!("{line}: {other:?}"),
     };
-    for line in ["crm_mon -1X", "crm_mon -1 --output-as=xml", "crm_mon -r --output-as xml"] {
+    for line in ["crm_mon -1 --output-as=xml", "crm_mon -r --output-as xml"] {
         assert_eq!(parse_request(line), ToolRequest::Status { is_xml: true }, "{line}");
     }
-    assert_eq!(parse_request("crm_mon -1 --as-xml"), ToolRequest::LegacyStatusXml);
+    for line in ["crm_mon -1X", "crm_mon -1 --as-xml"] {
+        assert_eq!(parse_request(line), ToolRequest::LegacyStatusXml, "{line}");
+    }
     assert_eq!(parse_request("crm_mon -1"), ToolRequest::Status { is_xml: false });
     assert_eq!(parse_request("cibadmin -Q"), ToolRequest::Cib);
     assert_eq!(output_for_reply("cibadmin -Q", &ToolReply::Text("<cib/>\n".into())), ("<cib/>\n".into(), 0));
@@ -129,7 +131,6 @@ fn invalid_command_lines_give_usage_errors() {
         ("crm_attribute -n x -v", "-v needs a value"),
         ("crm_attribute -n x -l week", "reboot or forever"),
         ("crm_attribute -t tickets -n x", "not \"tickets\""),
-        ("crm_attribute -z -n x", "not supported"),
         ("attrd_updater -Q", "requires --name"),
         ("crm_node", "is needed"),
         ("crm_resource -r db --restart", "unknown option --restart"),

@@ -57,7 +57,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
         ("vrrp_instance A {\n}\n}", "f:3: LEFT-OUT: unmatched closing brace"),
         (&"totem {\n".repeat(100_000), "f:17: LEFT-OUT"),
         ("ls\npcs resource create x 'Dummy", "f:2: LEFT-OUT: the quote"),
-        ("pcs constraint location nothing prefers a", "f:1: LEFT-OUT: \"nothing\""),
+        ("pcs constraint location nothing prefers a", "f:1: LEFT-OUT: there is no resource \"nothing\""),
         ("sudo -E /usr/sbin/pcs stonith create f fence_ipmilan password=$PW", "the value of $PW is not known"),
         ("A=$(hostname)\npcs node standby $A", "f:2: LEFT-OUT: the value of $A"),
         ("A=a\nif [ -f x ]; then A=b; fi\npcs node standby $A", "f:3: LEFT-OUT: the value of $A"),

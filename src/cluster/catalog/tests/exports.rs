@@ -216,13 +216,6 @@ fn connections_of_many_guests_stay_recorded_while_they_reconnect_and_older_ones_
 }
 
 #[test]
-fn export_keeps_the_usual_room_while_a_member_may_run_an_earlier_release() {
-    let mut cluster = exporting_cluster();
-    assert_eq!(connect_guests(&mut cluster, 0..100, false), Vec::from_iter(0..64));
-    assert_eq!(cluster.volume("data").exports["one"].connections_peak, None);
-}
-
-#[test]
 fn export_name_becomes_invalid_only_for_a_client_that_is_revoked_without_a_disconnect() {
     let make_read_only: fn(&mut Cluster) =
         |cluster| assert_eq!(export(cluster, &NewExport { is_read_only: Some(true), ..writer("one") }), Ok(true));

@@ -75,7 +75,7 @@ impl Context {
     }
 
     pub(super) async fn manager(&self) -> Result<Arc<Manager>, Error> {
-        Ok(membership::manager(&self.node).await?)
+        membership::manager(&self.node).await
     }
 
     /// Runs `plan` and its review without committing anything, so that a refusal comes before any node is asked or changed.

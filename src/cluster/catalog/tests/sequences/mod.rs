@@ -182,7 +182,7 @@ fn new_copy_on_a_preferred_node_restarts_no_other_copy() {
         "cluster leave a",
         "volume replace-disk data c",
     ];
-    let model = run_lines("a service on a mount, with 2 copies at level 5", &lines);
+    let model = run_lines("a service on a mount, with 2 copies, can_change_peer=true", &lines);
     assert_eq!(model.primary("data"), Some("c"));
 }
 
@@ -190,7 +190,7 @@ fn new_copy_on_a_preferred_node_restarts_no_other_copy() {
 fn preference_of_a_service_whose_mount_can_run_nowhere_moves_no_primary() {
     let lines =
         ["constraint location rule data-mount score=-INFINITY not_defined rack", "service update db domain=west"];
-    let model = run_lines("a service on a mount, with 3 copies at level 5", &lines);
+    let model = run_lines("a service on a mount, with 3 copies, can_change_peer=true", &lines);
     assert_eq!(model.primary("data"), Some("a"));
 }
 
@@ -198,32 +198,38 @@ fn preference_of_a_service_whose_mount_can_run_nowhere_moves_no_primary() {
 fn blank_disk_that_no_primary_has_seen_does_not_let_the_last_copy_leave() {
     let lines =
         ["!lose b", "!stonith fence c", "service lock", "resource delete shop", "!cluster join a", "cluster leave c"];
-    let model = run_lines("a group on a mount, with 3 copies at level 5", &lines);
+    let model = run_lines("a group on a mount, with 3 copies, can_change_peer=true", &lines);
     assert!(model.cluster.state.members.contains_key("c"), "{:#?}", model.transcript);
 }
 
 #[test]
 fn new_copy_of_another_volume_does_not_stop_an_exclusive_service() {
     let lines = ["service update data-clone exclusive=true --force", "volume add-copy log b"];
-    let model = run_lines("exports that share an address, with 2 copies at level 4", &lines);
+    let model = run_lines("exports that share an address, with 2 copies, can_change_peer=false", &lines);
     assert!(model.is_served("data"));
 }
 
 #[test]
 fn plan_that_leaves_a_mount_without_its_primary_is_a_breach() {
-    let mut model =
-        run_lines("a service on a mount, with 3 copies at level 5", &["resource disable data-ip", "!lose a"]);
+    let mut model = run_lines(
+        "a service on a mount, with 3 copies, can_change_peer=true",
+        &["resource disable data-ip", "!lose a"],
+    );
     let planned = model.plan_command(&Line::of("service update data-clone exclusive=true --force")).ok().unwrap();
     assert!(planned.warnings.iter().any(|it| it.contains("not be the Primary of data")), "{:?}", planned.warnings);
 }
 
 #[test]
 fn constraint_that_would_stop_a_copy_or_restart_an_instance_later_is_refused() {
-    let shared_address = "exports that share an address, with 2 copies at level 5";
+    let shared_address = "exports that share an address, with 2 copies, can_change_peer=true";
     for (title, line, expected) in [
         (shared_address, "service update data-clone exclusive=true", "must keep apart"),
         (shared_address, "constraint colocation add data with log-clone -INFINITY", "must keep apart"),
-        ("a group on a mount, with 2 copies at level 5", "resource clone shop --force", "only one instance of db"),
+        (
+            "a group on a mount, with 2 copies, can_change_peer=true",
+            "resource clone shop --force",
+            "only one instance of db",
+        ),
     ] {
         let refused = model_of(title).plan_command(&Line::of(line)).err().unwrap_or_else(|| panic!("{line}"));
         assert!(refused.error.message.contains(expected), "{line}: {}", refused.error);
@@ -233,7 +239,7 @@ fn constraint_that_would_stop_a_copy_or_restart_an_instance_later_is_refused() {
 #[test]
 fn move_of_a_group_is_refused_if_a_member_would_stay_stopped() {
     let lines = ["constraint remove colocation-db-data-mount-INFINITY --force"];
-    let mut model = run_lines("a group on a mount, with 2 copies at level 4", &lines);
+    let mut model = run_lines("a group on a mount, with 2 copies, can_change_peer=false", &lines);
     let refused = model.plan_command(&Line::of("resource move web")).err().unwrap();
     assert!(refused.error.message.contains("web would stop"), "{}", refused.error);
 }
