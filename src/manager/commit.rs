@@ -276,9 +276,20 @@ impl Manager {
     /// There is no quorum.
     pub fn caught_up_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, Error>> {
         Box::pin(async move {
+            self.writable_state().await?;
+            self.catch_up_with_leader().await
+        })
+    }
+
+    /// Returns the state after this member has caught up with the leader. It does not wait for absent members.
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub fn catch_up_with_leader(&self) -> Boxed<'_, Result<Arc<ClusterState>, Error>> {
+        Box::pin(async move {
             let deadline = Instant::now() + UPDATE_WINDOW;
             loop {
-                self.writable_state().await?;
+                self.wait_for_current_state().await?;
                 match self.consensus.propose(Edit::barrier(self.consensus.node())).await {
                     Ok(_) => break,
                     Err(ProposeError::Unknown(_)) if !self.should_give_up(deadline) => sleep(RETRY_DELAY).await,

@@ -106,3 +106,12 @@ fn backup_on_a_copy_that_may_be_behind_is_forwarded_or_refused() {
     assert!(!lab.scratch().join("data/000003").exists());
     assert!(lab.scratch().join("data/000002").exists());
 }
+
+#[test]
+fn secondary_takes_a_backup_while_the_arbiter_is_down_in_a_cluster_without_volumes() {
+    let mut lab = Lab::new();
+    lab.kill(2);
+    // The other members notice the loss within this time.
+    crate::pause(Duration::from_secs(5));
+    lab.wait_for_output(1, &format!("backup data {}", lab.scratch().display()), "000001: full");
+}

@@ -19,12 +19,8 @@ pub(super) async fn of_copy(node: &Node, name: &str) -> Result<Freshness, Reques
     let Some(manager) = node.try_manager().filter(|_| node.has_grants(name) == Some(true)) else {
         return without_grants(node, name).await;
     };
-    let is_confirmed = match manager.current_state() {
-        // Catching up needs a log entry that only a cluster with a catalog may write.
-        Some(state) if state.catalog.version == 0 => true,
-        Some(_) => matches!(timeout(CATCH_UP_TIMEOUT, manager.caught_up_state()).await, Ok(Ok(_))),
-        None => false,
-    };
+    let is_confirmed = manager.current_state().is_some()
+        && matches!(timeout(CATCH_UP_TIMEOUT, manager.catch_up_with_leader()).await, Ok(Ok(_)));
     // The log does not have a `cluster promote --alone`.
     if !is_confirmed && node.require(name)?.status().await?.role == Role::Primary {
         return Ok(Freshness::Current);
