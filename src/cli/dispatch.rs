@@ -194,9 +194,14 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         if let Err(exit) = super::stop_warning::confirm(common, &request) {
             return Ok(exit);
         }
+        let is_dry_run = request.options.words.iter().any(|word| word == DRY_RUN);
+        if is_dry_run {
+            // An older daemon can take the option for a name, and make the change.
+            super::daemon_release::check(common)?;
+        }
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
-            && !request.options.words.iter().any(|word| word == DRY_RUN)
+            && !is_dry_run
         {
             // Read the token from standard input, because arguments are visible in the process list.
             let token = read_line().context("cannot read the token from standard input")?;

@@ -64,6 +64,15 @@ fn from_level_5_with_a_member_down() {
 
 #[test]
 fn daemon_before_release_0_5_0_is_not_replaced_and_the_refusal_says_how_to_upgrade() {
+    assert_refused_with_older_daemon("replace-daemon");
+}
+
+#[test]
+fn daemon_before_release_0_5_0_is_not_sent_a_dry_run() {
+    assert_refused_with_older_daemon("resource delete web --if-exists --dry-run");
+}
+
+fn assert_refused_with_older_daemon(line: &str) {
     let site = Site::empty();
     fs::create_dir_all(site.path("run/alpha")).unwrap();
     let listener = UnixListener::bind(site.path("run/alpha/control.sock")).unwrap();
@@ -73,7 +82,7 @@ fn daemon_before_release_0_5_0_is_not_replaced_and_the_refusal_says_how_to_upgra
         let replies = [Response::Text("shimaid 0.4.0".into()), Response::Done { sentence: None }];
         stream.write_all(&replies.map(|reply| encode(&reply)).concat()).unwrap();
     });
-    let refusal = site.try_run("alpha", "replace-daemon", "").unwrap_err();
+    let refusal = site.try_run("alpha", line, "").unwrap_err();
     assert!(refusal.contains("upgrade it to 0.5.0 first, or upgrade with all nodes stopped"), "{refusal}");
     daemon.join().unwrap();
 }
