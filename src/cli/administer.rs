@@ -56,7 +56,7 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
         _ => Box::new(std::iter::from_fn(|| reply.next_response().transpose())),
     };
     let responses = replies.take_while(|response| {
-        is_down = is_offline_too && matches!(response, Ok(Response::Failed { code: Some(NOT_UP), .. }));
+        is_down = is_offline_too && response.as_ref().is_ok_and(|it| is_not_up(it, arguments.common.config.is_some()));
         !is_down
     });
     let mut printer = ReplyPrinter {
@@ -71,6 +71,12 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     };
     let outcome = printer.print(responses);
     if is_down { Ok(None) } else { outcome.map(Some) }
+}
+
+/// Whether the daemon replies that it does not run the resource. It cannot know one that only the command's own file defines.
+fn is_not_up(response: &Response, has_own_file: bool) -> bool {
+    matches!(response, Response::Failed { code: Some(NOT_UP), .. })
+        || has_own_file && response.error().is_some_and(|error| error.kind == ErrorKind::NotFound)
 }
 
 /// Gives an unknown resource the message and the exit code of DRBD's `status`, on which scripts rely.
