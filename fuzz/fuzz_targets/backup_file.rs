@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 
 use libfuzzer_sys::fuzz_target;
-use shimai::cli::backup::qcow2::{CLUSTER_BYTES, Label, Reader, Writer};
+use shimai::cli::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Reader, Writer};
 use shimai::replica::checkpoints;
 
-fn read(file: Vec<u8>) -> io::Result<(Label, BTreeMap<u64, Vec<u8>>)> {
+fn read(file: Vec<u8>) -> io::Result<(ImageLabel, BTreeMap<u64, Vec<u8>>)> {
     let mut reader = Reader::new(Cursor::new(file))?;
     let mut all = BTreeMap::new();
     reader.verify()?;
@@ -33,7 +33,7 @@ fuzz_target!(|input: ([(u16, u8); 2], Damages, &[u8])| {
         assert!(changes.covers(0..512));
     }
 
-    let label = Label { bytes: CLUSTER_BYTES << 16, checkpoint: 2, parent: Some(1), volumes: 1 };
+    let label = ImageLabel { bytes: CLUSTER_BYTES << 16, checkpoint: 2, parent: Some(1), volumes: 1 };
     let data = |byte| vec![byte; if byte == 0 { 0 } else { CLUSTER_BYTES as usize }];
     let written = BTreeMap::from(clusters.map(|(number, byte)| (u64::from(number), data(byte))));
     let mut writer = Writer::new(Cursor::new(Vec::new()), label);

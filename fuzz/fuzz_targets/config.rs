@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
-use shimai::config::{Config, MemoryFiles, Served, lint_foreign};
+use shimai::config::{Config, MemoryFiles, SupportedLimits, lint_foreign};
 
 /// The main file.
 const FILE: &str = "shimai.conf";
@@ -30,7 +30,7 @@ fuzz_target!(|input: &[u8]| {
             return;
         }
     };
-    let _ = config.lint(None, &Served::default());
+    let _ = config.lint(None, &SupportedLimits::default());
     for resource in config.resources() {
         let _ = config.resolve(&resource.name, NODE);
     }
