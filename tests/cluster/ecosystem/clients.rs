@@ -32,9 +32,7 @@ impl Verifier {
         let lines = commands(section(CLIENTS, "QEMU"));
         run(inside(namespace, "sh").args(["-c", &lines[0]]));
         let image = lines[1].split(' ').find(|arg| arg.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
-        // The earlier package in the upgrade test may not support client names.
-        let name = if std::env::var_os("SHIMAI_EARLIER_PACKAGE").is_some() { "" } else { "/client=verifier" };
-        let image = image.replace("/client=$(hostname)-$$", name);
+        let image = image.replace("/client=$(hostname)-$$", "/client=verifier");
         let verifier =
             Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", VERIFY_LOOP, &image]), &log)), log };
         verifier.assert_progress();
