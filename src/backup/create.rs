@@ -14,6 +14,7 @@ use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::clock;
 use shimai_model::ids::CheckpointId;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 use shimai_nbd::client::ClientError;
 use shimai_nbd::wire::OptionReplyKind;
@@ -217,7 +218,7 @@ impl Run<'_> {
             ensure!(
                 !identity.is_being_restored && !current.is_being_restored,
                 "cannot back up {0}, because a restore of it has not finished; see `shimai why {0}`",
-                status.name
+                shell::quote(&status.name)
             );
             ensure!(
                 created.images.len() == status.volumes.len(),

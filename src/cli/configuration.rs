@@ -279,7 +279,11 @@ pub(super) fn why_no_daemon(common: &Common, target: &Target) -> anyhow::Result<
     match read(common) {
         Ok(_) => {
             let run_dir = shell::quote(&common.run_dir.to_string_lossy());
-            tell!("    next: start shimaid --run-dir {} and then: shimai up {subject}", run_dir)
+            tell!(
+                "    next: start shimaid --run-dir {} and then: shimai up {subject}",
+                run_dir,
+                subject = shell::quote(subject)
+            )
         }
         Err(errors) => {
             errors.iter().for_each(|error| tell!("{subject}: {error}"));

@@ -9,6 +9,7 @@ use shimai_cluster::status::code;
 use shimai_control::private_request::Preview;
 use shimai_manager::Device;
 use shimai_manager::agents::{DeviceOrigin, FrontEnd, RemovedDevices, ResourceDevices};
+use shimai_model::shell;
 
 use super::arguments::{Common, Target, TargetArguments};
 use super::configuration::{node, read, resources, volume_configs};
@@ -79,7 +80,10 @@ pub(super) fn without_automatic_devices<T>(
 /// Creates removed devices again, and warns if that fails.
 pub(super) fn restore_devices(resource: &str, removed: RemovedDevices) {
     if let Err(why) = block_on(removed.restore()).map_err(anyhow::Error::from).and_then(|done| Ok(done?)) {
-        remark!("cannot create the block device again: {why}; run `shimai attach-device {resource}`");
+        remark!(
+            "cannot create the block device again: {why}; run `shimai attach-device {resource}`",
+            resource = shell::quote(resource)
+        );
     }
 }
 

@@ -15,6 +15,7 @@ use shimai_config::{Config, MemoryFiles, lint_foreign};
 use shimai_io::files;
 use shimai_manager::agents::AgentHost;
 use shimai_model::encoding::decode;
+use shimai_model::shell;
 use shimai_pacemaker::foreign::Importer;
 
 use super::arguments::Common;
@@ -129,7 +130,7 @@ fn multi_copy_notes(config: &Config) -> Vec<String> {
         let place = format!("{}:{}", resource.defined_at.0, resource.defined_at.1);
         resource.is_multi_copy().then(|| match config.copy_set(name) {
             Ok(_) => format!(
-                "{place}: warning: {name} needs shimai's cluster manager on all its hosts; run `shimai primary --force {name}` on a node with current data, and then `shimai invalidate {name}` on each other node with a disk"
+                "{place}: warning: {name} needs shimai's cluster manager on all its hosts; run `shimai primary --force {name}` on a node with current data, and then `shimai invalidate {name}` on each other node with a disk", name = shell::quote(name)
             ),
             Err(why) => format!("{place}: warning: {name} cannot run as it is: {why}"),
         })

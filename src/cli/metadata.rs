@@ -138,11 +138,11 @@ fn print_error(metadata: &VolumeMetadata, error: &OfflineError) -> u8 {
         OfflineError::NoMetadata { reason, .. } if reason.is_absence() => match old_end(metadata) {
             Some(bytes) => {
                 remark!("{name}: the disk has grown; its metadata is where it ended at {bytes} bytes");
-                remark!("next: shimai check-resize {name}");
+                remark!("next: shimai check-resize {name}", name = shell::quote(name));
             }
-            None => remark!("next: shimai create-md {name}"),
+            None => remark!("next: shimai create-md {name}", name = shell::quote(name)),
         },
-        OfflineError::Unclean { .. } => remark!("next: shimai apply-al {name}"),
+        OfflineError::Unclean { .. } => remark!("next: shimai apply-al {name}", name = shell::quote(name)),
         OfflineError::CutOff { path, usable_bytes, extent, .. } => {
             if let Extent::Bytes(_) = extent {
                 remark!("next: shrink the contents of the disk to {} KiB or less, or", usable_bytes >> 10);
@@ -253,7 +253,7 @@ pub(super) fn wipe_md(common: &Common, options: &Forced) -> anyhow::Result<u8> {
         }
         let target = format_target(&options.target);
         remark!("{target}: without its metadata the disk is no longer a replica; nothing was changed");
-        remark!("next: shimai wipe-md --force {target}");
+        remark!("next: shimai wipe-md --force {target}", target = shell::quote(&target));
         return Ok(EXIT_USAGE);
     }
     for_each_volume(common, &options.target, |metadata| offline::wipe_md(&metadata.location))

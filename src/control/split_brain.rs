@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
+use shimai_model::shell;
 use shimai_model::state::ConnectionState;
 
 /// The split-brain report for one resource.
@@ -183,11 +184,15 @@ impl SplitBrainVolume {
             }
         }
         if self.is_split {
-            line(format!("  next: shimai split-brain resolve --keep NODE {name}    ({node_name} or {peer})"));
+            line(format!(
+                "  next: shimai split-brain resolve --keep NODE {name}    ({node_name} or {peer})",
+                name = shell::quote(name)
+            ));
         } else if self.kept.as_ref().is_some_and(|kept| kept.is_whole && kept.exports.is_empty()) {
             line(format!(
                 "  next: shimai split-brain undo {name}    (exports the discarded data; `split-brain forget` \
-                 deletes it)"
+                 deletes it)",
+                name = shell::quote(name)
             ));
         }
     }

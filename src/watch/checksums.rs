@@ -5,6 +5,7 @@ use shimai_api::view::ChecksumView;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::finding::{Code, Finding, why_on};
+use shimai_model::shell;
 
 /// The damage that was found in this node's part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +50,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
             name,
             format!("the copy on {node} has unverified blocks that differ from another copy: {undecided}"),
             "no checksum shows which copy is right",
-            format!("shimai verify --wait {name}"),
+            format!("shimai verify --wait {name}", name = shell::quote(name)),
         ));
     }
     if healed > 0 {
@@ -57,7 +58,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
             name,
             format!("the disk on {node} has returned damaged blocks, which were healed from another copy: {healed}"),
             "no client got wrong data, but the disk may be failing; the warning ends after a scrub that finds no more",
-            format!("shimai verify --wait {name}"),
+            format!("shimai verify --wait {name}", name = shell::quote(name)),
         ));
     }
     if status.lost_checksums > 0 {
@@ -65,7 +66,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
             name,
             format!("the disk on {node} has returned damaged checksums"),
             "their blocks are compared with another copy, or served unverified without one; the warning ends after a scrub",
-            format!("shimai verify --wait {name}"),
+            format!("shimai verify --wait {name}", name = shell::quote(name)),
         ));
     }
     found

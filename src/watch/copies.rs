@@ -7,6 +7,7 @@ use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
 use shimai_control::split_brain::size;
 use shimai_model::advice::Advice;
 use shimai_model::finding::{Code, Finding, why_on};
+use shimai_model::shell;
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
 pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
@@ -114,7 +115,12 @@ pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Finding> {
         for fact in findings(verify) {
             let rule = "a failover would change what applications read";
             let verb = if verify.undecided_kib > 0 { "differences" } else { "repair" };
-            found.push(Code::CopiesDiffer.finding(name, fact, rule, format!("shimai {verb} {name}/{}", verify.volume)));
+            found.push(Code::CopiesDiffer.finding(
+                name,
+                fact,
+                rule,
+                format!("shimai {verb} {name}/{}", verify.volume, name = shell::quote(name)),
+            ));
         }
     }
     found

@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shimai_model::finding::{Code, Finding};
+use shimai_model::shell;
 
 /// A cluster timeline event, rendered as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +49,12 @@ pub struct TimelineEntry {
 /// The finding about a resource whose thread does not reply.
 pub fn silent_thread(name: &str) -> Finding {
     let rule = "that thread serves the clients and the peer";
-    Code::ThreadFailed.finding(name, "its thread is not responding", rule, format!("shimai why {name}"))
+    Code::ThreadFailed.finding(
+        name,
+        "its thread is not responding",
+        rule,
+        format!("shimai why {name}", name = shell::quote(name)),
+    )
 }
 
 /// The times of the last successful drill and complete verifies, which persist across restarts.

@@ -2,6 +2,7 @@
 //! stored where it is readable without the cluster.
 
 use shimai_control::status::ResourceStatus;
+use shimai_model::shell;
 
 use super::view::NodeView;
 
@@ -148,7 +149,7 @@ fn resource_section(status: &ResourceStatus) -> String {
     };
     sections
         .concat()
-        .replace("{resource}", &status.name)
+        .replace("{resource}", &shell::quote(&status.name))
         .replace("{peer}", status.peers.first().map_or("the peer", |peer| &peer.name))
         .replace("{disks}", &disks.collect::<Vec<_>>().join(" or "))
 }

@@ -6,7 +6,7 @@ use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::check::{Check, CheckScope, NAMES, agent_reply, evaluate, lag_bytes};
 use super::view::NodeView;
-use super::{metrics, screen};
+use super::{metrics, runbook, screen, silent_thread};
 
 fn report(change: impl FnOnce(&mut ResourceStatus)) -> NodeView {
     let mut resource = samples::pair();
@@ -120,4 +120,11 @@ fn screen_shows_rates_from_the_second_report_on() {
     for part in ["2.0 MiB/s █", "250 µs", "18.6 % done at 39.5 MiB/s, 327 min 2 s left", "[·▁█]"] {
         assert!(text.contains(part) && !text.contains('\x1b'), "{part}: {text}");
     }
+}
+
+#[test]
+fn printed_commands_quote_the_name_of_a_resource() {
+    let text = runbook::render(&report(|it| it.name = "a;b".into()));
+    assert!(text.contains("shimai why 'a;b'"), "{text}");
+    assert_eq!(silent_thread("a;b").advice.to_string(), "shimai why 'a;b'");
 }

@@ -9,6 +9,7 @@ use shimai_cluster::report::overview::Overview;
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
 use shimai_model::finding::{Code, Finding};
+use shimai_model::shell;
 
 use super::checksums::SnapshotDamage;
 use super::metrics::CertificateExpiry;
@@ -83,7 +84,10 @@ impl NodeView {
     pub fn absent_resources(&self) -> Vec<Finding> {
         let fact = "it is not up on this node";
         let rule = "a copy that is down receives no writes and cannot take over";
-        let down = self.down.iter().map(|name| Code::NotUp.finding(name, fact, rule, format!("shimai why {name}")));
+        let down = self
+            .down
+            .iter()
+            .map(|name| Code::NotUp.finding(name, fact, rule, format!("shimai why {name}", name = shell::quote(name))));
         self.silent.iter().map(|name| silent_thread(name)).chain(down).collect()
     }
 

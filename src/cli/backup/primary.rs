@@ -7,6 +7,7 @@ use shimai_client::admin::ResponseStream;
 use shimai_control::backup_record::{Step, StepReply};
 use shimai_control::private_request::PrivateRequest;
 use shimai_control::status::ResourceStatus;
+use shimai_model::shell;
 use shimai_model::state::Role;
 use shimai_nbd::uri;
 
@@ -36,7 +37,9 @@ impl<'a> Primary<'a> {
                 }
                 Ok(Self { daemon, name, status, relay: Some((primary, connection)) })
             }
-            (Some(RelayReply::Impossible { why }), _) => bail!("cannot restore {name}: {why}; see `shimai why {name}`"),
+            (Some(RelayReply::Impossible { why }), _) => {
+                bail!("cannot restore {name}: {why}; see `shimai why {name}`", name = shell::quote(name))
+            }
             (Some(RelayReply::NotNeeded) | None, _) => {
                 let ResourceStatus { role, peers, .. } = local?;
                 match peers.into_iter().find(|peer| peer.role == Role::Primary).map(|peer| peer.name) {

@@ -9,6 +9,7 @@ use shimai_backup::former_names::FormerNames;
 use shimai_backup::requests::DaemonRequest;
 use shimai_backup::restore::{OpenBackup, RestorePermit, Target};
 use shimai_control::backup_record::Step;
+use shimai_model::shell;
 use shimai_model::warning;
 
 use super::continuation::{outlast_restarts, progress_when_idle};
@@ -192,7 +193,8 @@ impl<'a> Restoration<'a> {
             let outcome = self.outcome(volume.number, id, snapshot.as_deref());
             let on_stall = |seconds: u64| {
                 let cause = anyhow::anyhow!(
-                    "the restore from {location} has made no progress for {seconds} seconds; check that storage, and see `shimai why {name}`"
+                    "the restore from {location} has made no progress for {seconds} seconds; check that storage, and see `shimai why {name}`",
+                    name = shell::quote(name)
                 );
                 exit_with_error(&cause.context(outcome.clone()));
             };
@@ -206,7 +208,9 @@ impl<'a> Restoration<'a> {
         }
         // The daemon would undo a restore without a connection.
         let finished = primary.step(Step::Finish { id, backup: backup.summary.clone() });
-        finished.with_context(|| format!("the end of the restore was not confirmed; see `shimai why {name}`"))?;
+        finished.with_context(|| {
+            format!("the end of the restore was not confirmed; see `shimai why {name}`", name = shell::quote(name))
+        })?;
         open.into_iter().for_each(Target::close);
         if let Some(source) = backup.as_source() {
             // Without this record, the earlier backups only stay, and `--keep` says so.

@@ -5,6 +5,7 @@
 //! lack the privileges.
 
 use shimai_manager::agents::{DeviceOrigin, ResourceDevices, create_automatic_devices, local_devices};
+use shimai_model::shell;
 
 use crate::arguments::{Arguments, Command, Common};
 use crate::device::{block_on, restore_devices};
@@ -63,7 +64,10 @@ fn create(common: &Common, resource: Option<&str>, is_daemon_running: bool) {
         Ok(problems) => problems.iter().for_each(|problem| remark!("{problem}")),
         Err(error) if is_daemon_running => {
             let name = resource.unwrap_or("RESOURCE");
-            remark!("shimaid has not created the block devices: {error}; run `shimai attach-device {name}`");
+            remark!(
+                "shimaid has not created the block devices: {error}; run `shimai attach-device {name}`",
+                name = shell::quote(name)
+            );
         }
         Err(_) => {}
     }

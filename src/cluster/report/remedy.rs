@@ -15,6 +15,7 @@ use crate::scheduler::planned_stop::STOPPED_ATTRIBUTE;
 use crate::status::plan::{Placement, Plan, Reason, Task};
 use crate::status::{NodeState, NodeStatus, Status, Timestamp, code};
 use shimai_model::advice::Advice;
+use shimai_model::shell;
 
 const DATA_LOSS_WARNING: &str = "primary --force discards all data that only other nodes have";
 
@@ -58,7 +59,10 @@ pub(crate) fn remedy(
         let start = nodes
             .find_map(|node| advice::search((written, configuration), status, now, service, AdviceGoal::RunsOn(node)));
         if let Some(commands) = start {
-            let force = format!("then, on the node whose disk is to count: shimai primary --force {volume}");
+            let force = format!(
+                "then, on the node whose disk is to count: shimai primary --force {volume}",
+                volume = shell::quote(volume)
+            );
             return Some(commands.bare().note(force).note(DATA_LOSS_WARNING));
         }
         if let Some(advice) = plan.nodes.iter().find_map(|(node, _)| advice::definition_advice(status, volume, node)) {
@@ -154,7 +158,10 @@ fn is_gone(status: &Status, node: &str) -> bool {
 
 /// Adds what to do if no copy that `advice` could bring back exists any more.
 fn with_last_resort(advice: Advice, volume: &str) -> Advice {
-    let force = format!("only if every up-to-date copy is lost for good: shimai primary --force {volume}");
+    let force = format!(
+        "only if every up-to-date copy is lost for good: shimai primary --force {volume}",
+        volume = shell::quote(volume)
+    );
     advice.note(force).note(DATA_LOSS_WARNING)
 }
 

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
+use shimai_model::shell;
+
 use crate::agents::result;
 use crate::catalog::empty_copies_command;
 use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
@@ -210,19 +212,22 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
         } else if awaits_first_primary(state, &resource) {
             lines.push(format!(
                 "  * {resource}: WAITING for the nodes to compare their disks; if neither is UpToDate, or they cannot \
-                 connect, run `shimai primary --force {resource}` on the node that has the data"
+                 connect, run `shimai primary --force {resource}` on the node that has the data",
+                resource = shell::quote(&resource)
             ));
         } else if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             lines.push(format!(
                 "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
-                 node that has the data"
+                 node that has the data",
+                resource = shell::quote(&resource)
             ));
         }
     }
     for resource in unprotected.values() {
         lines.push(format!(
             "  * {resource}: NOT PROTECTED: its peer runs kernel DRBD, so only `shimai primary {resource}` \
-             promotes it"
+             promotes it",
+            resource = shell::quote(resource)
         ));
     }
     if !lines.is_empty() {

@@ -4,7 +4,7 @@
 //! checked only here, because much can change between its proposal and its commit. Times in entries come from a
 //! member's wall clock. They are used for display and for expiring failures, never for protecting data.
 //!
-//! `manager::consensus` orders the entries, and `schedule` decides what to do in a state.
+//! `manager::consensus` orders the entries, and `scheduler` decides what to do in a state.
 
 pub(crate) mod catalog;
 pub mod changes;

@@ -22,6 +22,7 @@ use shimai_io::watched::Watched;
 use shimai_io::{clock, sync_witness};
 use shimai_manager::agents::{ForwardedName, KernelDevice, fail_devices, local_devices};
 use shimai_model::Error;
+use shimai_model::shell;
 use shimai_model::time::Instant;
 use shimai_replica::ResumeRefusal;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -320,7 +321,10 @@ pub(crate) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, Re
     let failure = |(name, result): (&String, &Option<Result<(), TakeoverError>>)| {
         let why = result.as_ref()?.as_ref().err()?;
         let message = format!("the new daemon has not taken over {name}: {why}");
-        Some((name.clone(), RequestError::Command(Error::new(message).next(format!("why {name}")))))
+        Some((
+            name.clone(),
+            RequestError::Command(Error::new(message).next(format!("why {name}", name = shell::quote(name)))),
+        ))
     };
     RequestError::of_several(results.filter_map(failure).collect()).map(|()| has_waited)
 }

@@ -14,6 +14,7 @@ use shimai_io::watched::Watched;
 use shimai_manager::Manager;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
+use shimai_model::shell;
 use shimai_model::state::DiskState;
 use shimai_model::warning;
 use shimai_replica::event::Command;
@@ -115,7 +116,10 @@ fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(
     let refuse = |message: String, next: String| Err(RequestError::Command(Error::new(message).next(next)));
     let missing = manager.missing();
     if manager.consensus().has_quorum().current() || missing.is_empty() {
-        return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));
+        return refuse(
+            "the cluster has quorum and can grant it".into(),
+            format!("why {resource}", resource = shell::quote(resource)),
+        );
     }
     if missing.iter().all(|name| lost.contains(name)) {
         return Ok(());
@@ -124,7 +128,10 @@ fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(
         "{} may continue without this node: make sure that they are off, and name them all",
         missing.join(" and ")
     );
-    refuse(message, format!("cluster promote {resource} --alone {}", missing.join(" ")))
+    refuse(
+        message,
+        format!("cluster promote {resource} --alone {}", missing.join(" "), resource = shell::quote(resource)),
+    )
 }
 
 /// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all

@@ -19,6 +19,7 @@ use shimai_manager::consensus::PathState;
 use shimai_manager::joining::StoppedMember;
 use shimai_metadata::superblock::DeviceFlags;
 use shimai_model::Error;
+use shimai_model::shell;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_model::warning;
 use tokio::task::JoinSet;
@@ -190,11 +191,13 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
         ),
         SurvivingCopy::InFiles { is_in_sync: true } => warning!(
             Existing,
-            "WARNING: {name}: this copy was in sync when this node last had quorum, and lacks acknowledged writes if the other members went on; a resource of .res files waits for `shimai primary --force {name}`"
+            "WARNING: {name}: this copy was in sync when this node last had quorum, and lacks acknowledged writes if the other members went on; a resource of .res files waits for `shimai primary --force {name}`",
+            name = shell::quote(&name)
         ),
         SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => warning!(
             Existing,
-            "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`"
+            "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`",
+            name = shell::quote(&name)
         ),
         SurvivingCopy::Inconsistent if has_former_disk(&name) => warning!(
             Existing,
@@ -206,11 +209,13 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
         ),
         SurvivingCopy::Unreadable => warning!(
             Existing,
-            "WARNING: {name}: the disk cannot be read, and may lack acknowledged writes; when it is back, it is served only after `shimai primary --force {name}`"
+            "WARNING: {name}: the disk cannot be read, and may lack acknowledged writes; when it is back, it is served only after `shimai primary --force {name}`",
+            name = shell::quote(&name)
         ),
         SurvivingCopy::Absent => warning!(
             Existing,
-            "WARNING: {name}: this node has no copy; join a node that has one and run `shimai primary --force {name}` there, or run `shimai volume delete {name}` and create it from a backup"
+            "WARNING: {name}: this node has no copy; join a node that has one and run `shimai primary --force {name}` there, or run `shimai volume delete {name}` and create it from a backup",
+            name = shell::quote(&name)
         ),
     };
     survivor.copies(state).into_iter().map(line).collect()

@@ -27,6 +27,7 @@ use shimai_io::watched::Watched;
 use shimai_io::{clock, descriptor_limit};
 use shimai_manager::agents::check_devices_outlive_daemon;
 use shimai_model::Error;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::time::Instant;
 use shimai_replica::event::Command as ReplicaCommand;
@@ -133,7 +134,9 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
         let name = running.name();
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
         let result = checked.unwrap_or(Err(Obstacle::Unresponsive));
-        result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;
+        result.map_err(|why| {
+            refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}", name = shell::quote(name))))
+        })?;
     }
     match node.try_manager() {
         Some(manager) => {

@@ -18,6 +18,7 @@ use shimai_engine::EngineError;
 use shimai_io::tcp::StreamOptions;
 use shimai_model::Error;
 use shimai_model::advice::{Advice, ReplicaVerb};
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
 use shimai_replica::refusal::Refusal;
@@ -140,7 +141,10 @@ fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resourc
         "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
          configuration has {after}); nothing was changed"
     );
-    Some(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("resize {name}/{number}")))
+    Some(
+        Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+            .next(format!("resize {name}/{number}", name = shell::quote(name))),
+    )
 }
 
 /// Names the first changed setting that needs a restart of the resource, if any.
@@ -414,7 +418,8 @@ async fn refuse_unusable_disks(node: &Node, wanted: &Resource) -> Result<(), Req
         }
         let refusal = Refusal::configuration(code, format!("{message}; nothing was changed"));
         // Suggest `create-md` only if there is no metadata, because it would destroy any that exists.
-        let next = is_missing.then(|| format!("create-md {name}/{number}    (if the disk is the right one)"));
+        let next = is_missing
+            .then(|| format!("create-md {name}/{number}    (if the disk is the right one)", name = shell::quote(name)));
         return Err(RequestError::Refused(next.into_iter().fold(refusal, Refusal::next)));
     }
     Ok(())

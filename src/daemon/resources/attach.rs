@@ -13,6 +13,7 @@ use shimai_control::causes::DetachCause;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_engine::offline::find_old_end;
 use shimai_io::task::spawn_blocking;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_replica::refusal::{Code, Refusal};
 
@@ -46,7 +47,7 @@ pub(crate) async fn wait_for_handshake(running: &RunningResource, volume: usize)
                 let reason =
                     own.reason.as_deref().unwrap_or("the disk was detached while it was compared with the peer's");
                 let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, format!("{path}: {reason}"));
-                return Err(RequestError::Refused(refusal.next(format!("why {}", status.name))));
+                return Err(RequestError::Refused(refusal.next(format!("why {}", shell::quote(&status.name)))));
             }
             _ => return Ok(()),
         }
@@ -61,7 +62,7 @@ pub(crate) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path
     let minor = volume.minor;
     let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
     let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
-    let next = format!("check-resize {resource}/{}", volume.number);
+    let next = format!("check-resize {resource}/{}", volume.number, resource = shell::quote(resource));
     Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).caused_by(DetachCause::Grown).next(next))
 }
 

@@ -43,11 +43,11 @@ const ADMISSION_PERIOD: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateError {
     #[error(
-        "{name} is Primary, but {device} does not exist, because shimaid does not run as root; run `shimai attach-device {name}` now, or `shimai run-as-root` once"
+        "{name} is Primary, but {device} does not exist, because shimaid does not run as root; run `shimai attach-device {name}` now, or `shimai run-as-root` once", name = shell::quote(.name)
     )]
     NotRoot { name: String, device: PathBuf },
     #[error(
-        "{name} is Primary, but {device} was not created: {why}; when that is fixed, run `shimai attach-device {name}`"
+        "{name} is Primary, but {device} was not created: {why}; when that is fixed, run `shimai attach-device {name}`", name = shell::quote(.name)
     )]
     Failed { name: String, device: PathBuf, why: String },
     #[error("{name} is managed by the cluster, so only a `disk` resource creates {device}; run `{command}`")]
@@ -205,7 +205,10 @@ pub(crate) fn missing_notes(node: &Node, status: &ResourceStatus) -> Vec<String>
     let is_unused = |number: u16| status.volumes.iter().any(|volume| volume.number == number && !volume.open);
     let note = |volume: u16, device: &Path| {
         let device = device.display();
-        format!("{name}/{volume}: has no block device; `shimai attach-device {name}` creates {device}")
+        format!(
+            "{name}/{volume}: has no block device; `shimai attach-device {name}` creates {device}",
+            name = shell::quote(name)
+        )
     };
     let missing = device_names(&running.resource()).into_iter().filter(|(volume, _)| is_unused(*volume));
     missing.map(|(volume, device)| note(volume, &device)).collect()

@@ -7,6 +7,7 @@ use shimai_io::random::random_u64;
 use shimai_io::{clock, date};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::CheckpointId;
+use shimai_model::shell;
 use shimai_replica::event::Command;
 
 use super::node::Node;
@@ -26,7 +27,10 @@ pub(crate) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> 
     let named = request.options.checkpoint.as_deref().map(|text| {
         let id = CheckpointId::parse(text).filter(|_| listed.iter().any(|known| known.name == text));
         id.ok_or_else(|| {
-            unknown(format!("{name} has no checkpoint {text:?} here; see `shimai checkpoint list {name}`"))
+            unknown(format!(
+                "{name} has no checkpoint {text:?} here; see `shimai checkpoint list {name}`",
+                name = shell::quote(name)
+            ))
         })
     });
     match (request.verb, named.transpose()?) {

@@ -16,6 +16,7 @@ use shimai_control::{Options, Request, Response};
 use shimai_io::clock;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
+use shimai_model::shell;
 use shimai_model::state::ConnectionState;
 use shimai_pacemaker::agent_tools::{self, AttributeScope};
 use shimai_replica::event::Command;
@@ -212,7 +213,8 @@ async fn list(
         let Some(differences) = running.differences(ranges_max(request)).await?.swap_remove(volume) else {
             let message = format!("volume {number} is not connected and UpToDate on both nodes");
             let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
-            return inspected.and(Err(RequestError::Refused(refusal.next(format!("why {name}")))));
+            return inspected
+                .and(Err(RequestError::Refused(refusal.next(format!("why {name}", name = shell::quote(name))))));
         };
         if request.options.json {
             listed.push(as_json(&status, number, peer, &differences));
@@ -222,7 +224,10 @@ async fn list(
         match inspected {
             _ if differences.bytes == 0 => {}
             Ok(()) => {
-                text += &format!("\nnext: shimai repair {name}/{number} --from NODE    (NODE has the right data)")
+                text += &format!(
+                    "\nnext: shimai repair {name}/{number} --from NODE    (NODE has the right data)",
+                    name = shell::quote(name)
+                )
             }
             Err(RequestError::Refused(refusal)) => {
                 text += &format!("\nthe contents are not shown: {}", refusal.sentence)
@@ -239,7 +244,10 @@ pub(super) fn ranges_max(request: &Request) -> usize {
 }
 
 pub(super) fn undo_hint(name: &str, target: &str) -> String {
-    format!("to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}")
+    format!(
+        "to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}",
+        name = shell::quote(name)
+    )
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
@@ -326,7 +334,7 @@ pub(crate) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
                 let kib = link.out_of_sync_kib;
                 let other = &peer.name;
                 lines.push(format!(
-                    "{name}/{number}: warning: {kib} KiB differ from the copy on {other}; see shimai differences {name}"
+                    "{name}/{number}: warning: {kib} KiB differ from the copy on {other}; see shimai differences {name}", name = shell::quote(name)
                 ));
             }
         }
@@ -346,7 +354,7 @@ pub(crate) async fn refuse_promotion(running: &RunningResource) -> Result<(), Re
         size(bytes)
     );
     let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, message);
-    Err(RequestError::Refused(refusal.next(format!("differences {}", running.name()))))
+    Err(RequestError::Refused(refusal.next(format!("differences {}", shell::quote(running.name())))))
 }
 
 /// Keeps the cluster informed of a resource's differences, for its timeline and for planned moves. Ends with the resource.

@@ -13,6 +13,7 @@ use shimai_io::shortage::ShortageWatch;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
 use shimai_model::Error;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::Command;
@@ -514,7 +515,8 @@ fn standalone_refusal(status: &ResourceStatus) -> Option<Refusal> {
     is_alone.then(|| {
         let fact =
             format!("{} is StandAlone and is not trying to connect, so there is nothing to wait for", status.name);
-        Refusal::state(StateRefusal::NeedConnection, with_cause(fact, cause)).next(format!("{verb} {}", status.name))
+        Refusal::state(StateRefusal::NeedConnection, with_cause(fact, cause))
+            .next(format!("{verb} {}", shell::quote(&status.name)))
     })
 }
 
@@ -542,7 +544,7 @@ fn unsynced_refusal(status: &ResourceStatus, number: u16) -> Option<Refusal> {
         theirs.peer_disk,
         peer.name
     );
-    Some(Refusal::state(code, message).next(format!("why {}", status.name)))
+    Some(Refusal::state(code, message).next(format!("why {}", shell::quote(&status.name))))
 }
 
 /// Builds a progress update for a resource that is connecting or resyncing.

@@ -10,6 +10,7 @@ use shimai_config::options::Settable;
 use shimai_config::{OptionOverride, Resource};
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::{Options, Request, Response, Verb};
+use shimai_model::shell;
 use shimai_replica::refusal::Refusal;
 
 use super::adjust;
@@ -139,7 +140,7 @@ fn refuse(now: &Resource, wanted: &Resource) -> Result<(), RequestError> {
     let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };
     let name = &now.name;
     let message = format!("{what} cannot change while {name} is up; nothing was changed");
-    let next = format!("adjust {name}    (after adding it to the configuration)");
+    let next = format!("adjust {name}    (after adding it to the configuration)", name = shell::quote(name));
     Err(RequestError::Refused(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(next)))
 }
 

@@ -28,6 +28,7 @@ use shimai_io::task::spawn;
 use shimai_manager::ROLLOUT;
 use shimai_manager::consensus::{CallError, Consensus, MemberCall};
 use shimai_model::Error;
+use shimai_model::shell;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -131,11 +132,11 @@ impl Rollout {
             // A node that misses the abort times out by itself.
             let _ = self.run_phase_on_all(RolloutPhase::Abort).await;
             // A dry run consists of this phase, and would fail in the same way.
-            let next = format!("why {name}");
+            let next = format!("why {name}", name = shell::quote(name));
             let refuse = |message| RequestError::Command(Error::new(message).next(next));
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
-        let next = format!("adjust --all-nodes --dry-run {name}");
+        let next = format!("adjust --all-nodes --dry-run {name}", name = shell::quote(name));
         let refuse = |message| RequestError::Command(Error::new(message).next(next));
         let undecided = "a node that received no decision keeps the change only if it is connected to its peers";
         let Err(why) = self.run_phase_on_all(RolloutPhase::Apply).await else {

@@ -11,6 +11,7 @@ use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::date::date;
 use shimai_model::advice::Advice;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_replica::event::Command;
 use shimai_replica::refusal::Refusal;
@@ -214,7 +215,8 @@ fn check_cluster_allows(node: &Node, name: &str, keep: &str) -> Result<(), Reque
     let Some(holder) = holder else { return Ok(()) };
     let message = format!("cannot keep the writes of {keep} while the cluster grants {name} to {holder}");
     let rest = format!(
-        "then `shimai primary --force {name}` on {keep}, then `shimai node unstandby {holder}`, and resolve again"
+        "then `shimai primary --force {name}` on {keep}, then `shimai node unstandby {holder}`, and resolve again",
+        name = shell::quote(name)
     );
     Err(refusal(message, Some(Advice::cluster(&["node", "standby", holder, "--wait"]).note(rest))))
 }
@@ -235,9 +237,15 @@ impl Resolution<'_> {
         let snapshot = match (*without_undo, *keeps_ours) {
             (true, _) => "are discarded permanently".to_owned(),
             (false, true) => {
-                format!("are discarded, and saved in an undo snapshot (on {peer}: shimai split-brain show {name})")
+                format!(
+                    "are discarded, and saved in an undo snapshot (on {peer}: shimai split-brain show {name})",
+                    name = shell::quote(name)
+                )
             }
-            (false, false) => format!("are discarded, and saved in an undo snapshot (shimai split-brain show {name})"),
+            (false, false) => format!(
+                "are discarded, and saved in an undo snapshot (shimai split-brain show {name})",
+                name = shell::quote(name)
+            ),
         };
         format!("{winner} keeps its writes; those of {loser} {snapshot}")
     }
@@ -246,10 +254,13 @@ impl Resolution<'_> {
     fn peer_command(&self) -> Advice {
         let Self { name, own, peer, keeps_ours, .. } = self;
         let (keep, drbd) = if *keeps_ours {
-            let loses = format!("drbdadm secondary {name}; drbdadm connect --discard-my-data {name}");
-            (own, format!("drbdadm disconnect {name}; {loses}"))
+            let loses = format!(
+                "drbdadm secondary {name}; drbdadm connect --discard-my-data {name}",
+                name = shell::quote(name)
+            );
+            (own, format!("drbdadm disconnect {name}; {loses}", name = shell::quote(name)))
         } else {
-            (peer, format!("drbdadm connect {name}"))
+            (peer, format!("drbdadm connect {name}", name = shell::quote(name)))
         };
         Advice::command(&["split-brain", "resolve", "--keep", keep, name]).note(format!("{peer} runs DRBD: {drbd}"))
     }

@@ -9,6 +9,7 @@ use shimai_control::Verb;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::status::ResourceStatus;
 use shimai_model::Error;
+use shimai_model::shell;
 use shimai_model::state::ConnectionState;
 use shimai_replica::refusal::Refusal;
 
@@ -52,7 +53,9 @@ impl<'a> TrialAdjust<'a> {
             // The manager could not stop the resource during the trial, and a failed stop gets the node fenced.
             let message =
                 format!("{name} is managed by the cluster, which applies a change to all of its nodes together");
-            return Err(Error::new(message).next(format!("adjust --all-nodes {name}")).into());
+            return Err(Error::new(message)
+                .next(format!("adjust --all-nodes {name}", name = shell::quote(name)))
+                .into());
         }
         let outcome = match self.apply(out).await {
             Ok(()) => self.wait_for_peers(out).await,
@@ -62,7 +65,7 @@ impl<'a> TrialAdjust<'a> {
         self.roll_back(out).await?;
         let message = format!("{error}; the previous settings were restored, and now differ from the configuration");
         let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
-        Err(RequestError::Refused(refusal.next(format!("adjust --dry-run {name}"))))
+        Err(RequestError::Refused(refusal.next(format!("adjust --dry-run {name}", name = shell::quote(name)))))
     }
 
     pub(crate) async fn apply(&self, out: &ReplySink) -> Result<(), RequestError> {

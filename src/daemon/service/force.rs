@@ -14,6 +14,7 @@ use shimai_io::clock;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
 use shimai_model::copies::CopySet;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 
 use crate::host::error::RequestError;
@@ -46,7 +47,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     running.volumes(request.volume)?;
     if running.resource().volumes.iter().any(|volume| volume.disk.is_none()) {
         let message = format!("this node has no copy of {name}; force the node that has the data to keep");
-        return Err(Error::new(message).next(format!("status {name}")).into());
+        return Err(Error::new(message).next(format!("status {name}", name = shell::quote(name))).into());
     }
     check_force_has_effect(node, &running).await?;
     record_rules(node, request, Some(&running)).await?;
@@ -54,7 +55,8 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     out.set_waiting_for(format!("the promotion of {name}"));
     if tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(&running)).await.is_err() {
         out.send(Response::Text(format!(
-            "{name} is granted to this node, but not promoted yet; see shimai why {name}"
+            "{name} is granted to this node, but not promoted yet; see shimai why {name}",
+            name = shell::quote(name)
         )))
         .await;
     }
@@ -98,7 +100,7 @@ pub(crate) fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestEr
     let is_unprepared = state.catalog.volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
     let Some(problem) = volumes::problem(node, name).filter(|_| is_unprepared) else { return Ok(()) };
     let message = format!("{name} cannot start on {own} until that node has prepared its disk: {problem}");
-    Err(Error::new(message).next(format!("why {name}")).into())
+    Err(Error::new(message).next(format!("why {name}", name = shell::quote(name))).into())
 }
 
 /// Forces the grant. An overdue schedule runs directly after that, so a snapshot with newer data is protected first.
@@ -160,7 +162,7 @@ async fn record_rules(
     running.volumes(request.volume)?;
     if running.status().await?.volumes.iter().any(|volume| volume.disk <= DiskState::Negotiating) {
         let message = format!("a disk of {name} is not attached on this node; nothing was changed");
-        return Err(Error::new(message).next(format!("why {name}")).into());
+        return Err(Error::new(message).next(format!("why {name}", name = shell::quote(name))).into());
     }
     let mut set =
         multi_copy.map(|_| crate::resources::multi_copy::copy_set(&node.config_for(name)?, name)).transpose()?;

@@ -26,6 +26,7 @@ use shimai_manager::consensus::MemberCall;
 use shimai_model::Error;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
+use shimai_model::shell;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -142,7 +143,7 @@ fn check_runs_here(node: &Node, name: &str) -> Result<(), Error> {
     let message = format!(
         "this node has no copy of {name}, and cannot forward the backup without quorum and a Primary; run it on one of these nodes: {nodes}"
     );
-    Err(Error::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
+    Err(Error::of(ErrorKind::Unavailable, message).next(format!("why {name}", name = shell::quote(name))))
 }
 
 /// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can, but a backup needs a copy
@@ -185,7 +186,8 @@ pub(super) async fn relay(
             Err(AskError::Unsupported { .. }) => return Ok(None),
             Err(why) => {
                 let message = format!("the command was forwarded to {primary}, and its outcome is unknown: {why}");
-                return Err(Error::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")));
+                return Err(Error::of(ErrorKind::OutcomeUnknown, message)
+                    .next(format!("why {name}", name = shell::quote(name))));
             }
         }
         question = Question::Next { id };

@@ -18,6 +18,7 @@ use shimai_manager::agents::volume_users;
 use shimai_manager::{Device, Manager};
 use shimai_model::Error;
 use shimai_model::advice::Advice;
+use shimai_model::shell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -344,7 +345,10 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
             UserKind::Resource => format!("{name} is in use on {node} by the cluster resource {user}"),
             UserKind::Local => format!("{name} is in use on {node} by {user}"),
             UserKind::Device => {
-                format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first")
+                format!(
+                    "{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first",
+                    name = shell::quote(name)
+                )
             }
             UserKind::Client => format!("{name} is in use on {node} by an NBD client ({user})"),
             UserKind::DisconnectedClient => {

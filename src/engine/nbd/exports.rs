@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use shimai_control::status::ResourceStatus;
 use shimai_model::ids::CheckpointId;
+use shimai_model::shell;
 use shimai_model::state::Role;
 use shimai_model::time::Instant;
 use shimai_model::units::SECTOR_BYTES;
@@ -187,7 +188,8 @@ impl Exports<'_> {
         let is_restore = export.ends_with(EXCLUSIVE) && (rules.restore_id.is_none() || contents_id == rules.restore_id);
         if is_being_restored && !is_restore {
             return Some(format!(
-                "{name} is not served, because its restore has not finished; run `shimai why {name}`"
+                "{name} is not served, because its restore has not finished; run `shimai why {name}`",
+                name = shell::quote(name)
             ));
         }
         if contents_id.is_some() && contents_id != rules.restore_id.or(rules.contents_id) {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_model::ids::{CheckpointId, CommandId};
+use shimai_model::shell;
 use shimai_model::time::Instant;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_nbd::{NbdErrno, Reply};
@@ -61,18 +62,18 @@ impl ResourceLoop {
         self.handle_events();
         let name = &self.spec.settings.name;
         if let Some(images) = self.images.as_ref().filter(|_| self.nbd.has_image_readers()) {
-            let next = format!("checkpoint release {name} {}    (ends that backup)", images.id);
+            let next =
+                format!("checkpoint release {name} {}    (ends that backup)", images.id, name = shell::quote(name));
             return callback(Err(refusal(format!("checkpoint {} is being read", images.id)).next(next)));
         }
         if let Some(since) = since.filter(|since| !self.has_checkpoint(*since)) {
-            return callback(Err(
-                refusal(format!("there is no checkpoint {since} here")).next(format!("checkpoint list {name}"))
-            ));
+            return callback(Err(refusal(format!("there is no checkpoint {since} here"))
+                .next(format!("checkpoint list {name}", name = shell::quote(name)))));
         }
         let all = self.resource.checkpoints(0);
         // The oldest checkpoint would be evicted, but this request needs it.
         if all.len() >= CHECKPOINTS_MAX && all.range(..id.min(since.unwrap_or(id))).next().is_none() {
-            let next = format!("checkpoint forget {name} NAME");
+            let next = format!("checkpoint forget {name} NAME", name = shell::quote(name));
             return callback(Err(refusal(format!("there are already {CHECKPOINTS_MAX} checkpoints")).next(next)));
         }
         self.end_images("another checkpoint was made");

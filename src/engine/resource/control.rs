@@ -8,6 +8,7 @@ use shimai_io::ring::Operation;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
 use shimai_model::replica_event::ReplicaEvent;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 use shimai_replica::TenureFacts;
 use shimai_replica::event::{Command, Event};
@@ -74,7 +75,7 @@ impl ResourceLoop {
                     );
                     let advice = Advice::verb(ReplicaVerb::Primary, name)
                         .condition("after making the state directory writable")
-                        .note(format!("to accept that risk: shimai primary --force {name}"));
+                        .note(format!("to accept that risk: shimai primary --force {name}", name = shell::quote(name)));
                     Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message).advise(advice)
                 }
             };

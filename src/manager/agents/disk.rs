@@ -38,6 +38,7 @@ use shimai_cluster::status::code;
 use shimai_io::files;
 use shimai_io::shortage::ShortageWatch;
 use shimai_io::task::spawn_blocking;
+use shimai_model::shell;
 
 /// The polling interval for operations that take milliseconds.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -196,7 +197,8 @@ impl VolumeDisk {
         {
             let other = other.display();
             let text = format!(
-                "{resource} is attached as {other}; run `shimai detach-device {resource}` when that is no longer used"
+                "{resource} is attached as {other}; run `shimai detach-device {resource}` when that is no longer used",
+                resource = shell::quote(resource)
             );
             return Err(AgentResult::because(code::FAILED, text));
         }

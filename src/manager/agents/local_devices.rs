@@ -9,6 +9,7 @@ use super::kernel_device::{KernelDevice, state_files};
 use super::loop_device;
 use shimai_io::files::{ReadError, retry_or_skip};
 use shimai_io::task::spawn_blocking;
+use shimai_model::shell;
 
 /// A block device that presents a volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +76,8 @@ pub fn check_devices_outlive_daemon(run_dir: &Path) -> Result<(), String> {
     Err(format!(
         "the block device of {resource}/{volume} would fail, because it cannot outlive the daemon; move its service to the peer, \
          or unmount it and run `shimai detach-device {resource}`. A device outlives the daemon only if that runs as root \
-         (`shimai run-as-root`) and uses the kernel module nbd or ublk_drv"
+         (`shimai run-as-root`) and uses the kernel module nbd or ublk_drv",
+        resource = shell::quote(&resource)
     ))
 }
 

@@ -269,7 +269,8 @@ impl MountParameters<'_> {
         let reason = checked.reason;
         let text = format!(
             "the file system of {volume} is damaged, and `e2fsck -p` has not repaired it ({reason}); take a snapshot, \
-             run `shimai attach-device {volume}` on the Primary, and run e2fsck on that device"
+             run `shimai attach-device {volume}` on the Primary, and run e2fsck on that device",
+            volume = shell::quote(volume)
         );
         Err(AgentResult::because(code::FAILED, text))
     }

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use shimai_model::shell;
 use shimai_model::warning;
 use thiserror::Error;
 
@@ -188,7 +189,7 @@ impl Adapter<'_> {
         for (id, resource) in new_drbd_agents(self.before, self.configuration()) {
             if self.setup.is_for_kernel(&resource, (self.is_forced)(&id)) {
                 self.hints.push(format!(
-                    "{id} keeps DRBD's agent, which needs kernel DRBD; for shimai to run {resource}, create {id} after `drbdadm up {resource}`"
+                    "{id} keeps DRBD's agent, which needs kernel DRBD; for shimai to run {resource}, create {id} after `drbdadm up {resource}`", resource = shell::quote(&resource)
                 ));
                 continue;
             }
@@ -430,7 +431,10 @@ impl Adapter<'_> {
 }
 
 fn first_primary_hint(resource: &str) -> String {
-    format!("run `shimai primary --force {resource}` once, on the node that has the data")
+    format!(
+        "run `shimai primary --force {resource}` once, on the node that has the data",
+        resource = shell::quote(resource)
+    )
 }
 
 /// The name of a volume that was added for a device.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::handler::Handler;
@@ -194,7 +195,7 @@ impl Resource {
                         let other = &self.peers[peer].settings.name;
                         (
                             ConfigurationRefusal::PausedByPeer,
-                            Some(format!("resume-sync {name}/{number}    (on {other})")),
+                            Some(format!("resume-sync {name}/{number}    (on {other})", name = shell::quote(name))),
                         )
                     }
                 };

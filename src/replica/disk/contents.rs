@@ -13,6 +13,7 @@ use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::probe::{self, Extent};
 use shimai_metadata::superblock::Superblock;
 use shimai_model::ids::VolumeNumber;
+use shimai_model::shell;
 use shimai_model::state::DiskState;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_wire::packet::Sizes;
@@ -124,7 +125,10 @@ impl Contents {
         let target = volume_name(&resource.name, settings.number);
         Err(too_small(
             format!("the `size` option of {target} is too small: {loss}"),
-            format!("adjust {}    (after removing or raising `size`; only resize --force cuts)", resource.name),
+            format!(
+                "adjust {}    (after removing or raising `size`; only resize --force cuts)",
+                shell::quote(&resource.name)
+            ),
         ))
     }
 
@@ -139,12 +143,16 @@ impl Contents {
             let other = cx.peer_names[peer];
             let message = format!("the disk of {target} is {disk} here, so its contents cannot be checked");
             let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
-            return Err(refusal.next(format!("resize --size {sectors} {target}    (on {other})")));
+            return Err(refusal
+                .next(format!("resize --size {sectors} {target}    (on {other})", target = shell::quote(&target))));
         }
         let Some(loss) = self.loss(cx.disk.sectors, sectors) else { return Ok(()) };
         Err(too_small(
             format!("{loss}; shrink the contents first (a size without K, M or G counts sectors of 512 bytes)"),
-            format!("resize --force --size {sectors} {target}    (destroys the data past the new end)"),
+            format!(
+                "resize --force --size {sectors} {target}    (destroys the data past the new end)",
+                target = shell::quote(&target)
+            ),
         ))
     }
 
@@ -205,7 +213,7 @@ impl Store {
             ),
             format!(
                 "resize --force {}    (accepts the loss of the data past the end)",
-                volume_name(resource, facts.number)
+                shell::quote(&volume_name(resource, facts.number))
             ),
         ))
     }

@@ -21,6 +21,7 @@ use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::label::{Label, Owner};
 use shimai_metadata::superblock::Superblock;
 use shimai_model::advice::Advice;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::context::{Facts, PeerFacts};
@@ -143,7 +144,10 @@ impl Store {
                         "the metadata of {path} belongs to {owner}, not to {target}, so this may be the wrong disk; \
                          check whether disks have swapped names, and configure stable paths such as /dev/disk/by-id"
                     ),
-                    format!("attach --force {target}    (only if {owner} was renamed or copied to {target})"),
+                    format!(
+                        "attach --force {target}    (only if {owner} was renamed or copied to {target})",
+                        target = shell::quote(&target)
+                    ),
                 );
             }
             Verdict::ForAnotherDataStore => {
@@ -152,7 +156,10 @@ impl Store {
                         "{path} is not the disk that the external metadata of {target} was written for; check whether \
                          disks have swapped names (a new, empty disk needs create-md --force and a full resync)"
                     ),
-                    format!("attach --force {target}    (only if {path} is an exact copy of the former disk)"),
+                    format!(
+                        "attach --force {target}    (only if {path} is an exact copy of the former disk)",
+                        target = shell::quote(&target)
+                    ),
                 );
             }
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shimai_control::refusal::StateRefusal;
 use shimai_model::ids::CheckpointId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_wire::framing::Features;
 use shimai_wire::packet::CheckpointMessage;
@@ -87,7 +88,7 @@ impl Resource {
     pub(crate) fn create_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
         if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
             let message = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
-            let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
+            let next = format!("wait-sync {}    (or use the other node)", shell::quote(&self.settings.name));
             return Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(next));
         }
         for volume in self.volumes.indices() {

@@ -12,6 +12,7 @@ use shimai_control::checksums::ChecksumStatus;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::scrub_record::{SCRUB_RANGES_MAX, ScrubRecord};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::DiskState;
 use shimai_model::time::{Instant, earlier};
 use shimai_model::units::BLOCK_BYTES;
@@ -446,7 +447,8 @@ fn pause_after(bytes: u64, took: Duration, rate: Option<u64>, is_busy: bool) -> 
 }
 
 pub(super) fn refusal(cx: &Context<'_>, message: String) -> Refusal {
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("why {}", cx.resource_name))
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+        .next(format!("why {}", shell::quote(cx.resource_name)))
 }
 
 pub(super) fn refuse_scrub(cx: &mut Context<'_>, id: CommandId) {

@@ -10,6 +10,7 @@ use shimai_generation as generation;
 use shimai_model::advice::{Advice, ReplicaVerb, Step};
 use shimai_model::ids::CommandId;
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::{Origin, View, transition};
@@ -248,7 +249,10 @@ impl Resource {
                 let is_connected = view.conn >= ConnectionState::Connected;
                 let message = format!("{}: volume {number} is {disk} here and {} on {name}", code.text(), view.pdsk);
                 let attach = Advice::command(&["attach", &format!("{resource}/{number}")]);
-                let last_resort = format!("if there is no other copy: shimai primary --force {resource}");
+                let last_resort = format!(
+                    "if there is no other copy: shimai primary --force {resource}",
+                    resource = shell::quote(resource)
+                );
                 let advice = if disk == DiskState::Diskless && view.pdsk <= DiskState::Failed && is_connected {
                     attach.at("on the node whose disk was in use last")
                 } else if disk == DiskState::Diskless {
@@ -256,7 +260,10 @@ impl Resource {
                 } else if is_connected && view.pdsk <= DiskState::Failed {
                     // Forcing this node would discard acknowledged writes that only the peer's disk has.
                     let message = format!("{message}, where the disk that is not attached may hold newer data");
-                    let force = format!("if that disk is permanently lost: shimai primary --force {resource}");
+                    let force = format!(
+                        "if that disk is permanently lost: shimai primary --force {resource}",
+                        resource = shell::quote(resource)
+                    );
                     return Refusal::state(code, message).advise(attach.on(name).note(force));
                 } else if is_connected {
                     Advice::force_primary(resource)
@@ -270,11 +277,16 @@ impl Resource {
             }
             StateRefusal::PrimaryNop => {
                 let found = towards.changes.fence_result.as_deref().unwrap_or("its state is unknown");
-                let force = format!("if it is certainly not in use: shimai primary --force {resource}");
+                let force = format!(
+                    "if it is certainly not in use: shimai primary --force {resource}",
+                    resource = shell::quote(resource)
+                );
                 let advice = Advice::verb(ReplicaVerb::Up, resource).on(name).note(force);
                 Refusal::state(code, format!("{}: {found}", code.text())).advise(advice)
             }
-            code => Refusal::state(code, code.text()).next(format!("why {resource}")),
+            code => {
+                Refusal::state(code, code.text()).next(format!("why {resource}", resource = shell::quote(resource)))
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use shimai_generation::{Strategy, Tuple};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::NodeId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::units::BlockIndex;
 
@@ -335,7 +336,8 @@ impl Snapshots {
         let message = format!(
             "volume {number}: cannot save the writes of this node that the resync would discard: {reason}. Nothing \
              was discarded. Free space in the state directory and connect again, or discard them permanently: \
-             shimai connect --discard-my-data --no-undo {name}"
+             shimai connect --discard-my-data --no-undo {name}",
+            name = shell::quote(name)
         );
         context.out.log(LogLevel::Error, message.clone());
         Outcome::RefuseResync(peer, message)

@@ -47,6 +47,7 @@ use crate::status::NodeState;
 use crate::status::plan::Reason;
 use shimai_model::advice::{Advice, StorageAction};
 use shimai_model::finding::{Code, Finding, why_on};
+use shimai_model::shell;
 
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;
@@ -285,8 +286,13 @@ pub fn of_storage(state: &ClusterState, configuration: &Configuration, advice: R
             differences::reported_differences(&state.status, resource).map(differences::VerifyDifferences::kib).max()
         {
             let command = match state.grants.copies(resource) {
-                Some(_) => format!("shimai differences {resource}    (on the Primary)"),
-                None => format!("shimai differences {resource}    (on a node that has the volume)"),
+                Some(_) => {
+                    format!("shimai differences {resource}    (on the Primary)", resource = shell::quote(resource))
+                }
+                None => format!(
+                    "shimai differences {resource}    (on a node that has the volume)",
+                    resource = shell::quote(resource)
+                ),
             };
             found.push(Code::CopiesDiffer.finding(
                 resource,
@@ -339,7 +345,7 @@ fn of_link(
             resource,
             format!("split brain between {node} and {peer}"),
             "both nodes have writes that the other lacks, and do not replicate until one side is discarded",
-            format!("shimai split-brain show {resource}    (on {node})"),
+            format!("shimai split-brain show {resource}    (on {node})", resource = shell::quote(resource)),
         ));
     }
     let (node, peer) = reporting(StorageProblem::Disconnected)?;
@@ -379,7 +385,7 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
             resource,
             format!("volume {volume} on {node} is the target of a resync", volume = label(volume)),
             unusable,
-            format!("shimai wait-sync {resource}/{volume}    (on {node})"),
+            format!("shimai wait-sync {resource}/{volume}    (on {node})", resource = shell::quote(resource)),
         ),
         StorageProblem::LeftBehind { peer, reason } => {
             let rule = "the Primary continues without a hung or slow copy, and takes it back when it has recovered";
@@ -401,7 +407,7 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
             resource,
             format!("I/O is suspended on {node}"),
             "suspend-io holds reads and writes until resume-io",
-            format!("shimai resume-io {resource}    (on {node})"),
+            format!("shimai resume-io {resource}    (on {node})", resource = shell::quote(resource)),
         ),
         StorageProblem::Disconnected | StorageProblem::SplitBrain | StorageProblem::Unknown => return None,
     })
@@ -476,7 +482,7 @@ fn of_doubtful_disk(state: &ClusterState, resource: &str, node: &str, why: &str,
         why_on(resource, node)
     } else {
         Advice::from(why).note(format!(
-"start the node of the other copy; only if that copy is lost for good, run `shimai primary --force {resource}` on {node}"))
+"start the node of the other copy; only if that copy is lost for good, run `shimai primary --force {resource}` on {node}", resource = shell::quote(resource)))
     };
     Code::CopyBehind.finding(resource, fact, rule, command)
 }
@@ -503,7 +509,7 @@ fn of_copies(
                     resource,
                     format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
                     "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
-                    format!("shimai why {resource}"),
+                    format!("shimai why {resource}", resource = shell::quote(resource)),
                 )
                 .on_nodes(missing.iter().copied()),
         );

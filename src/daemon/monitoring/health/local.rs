@@ -5,6 +5,7 @@ use std::time::Duration;
 use shimai_io::clock;
 use shimai_io::retry::{self, Failure, Importance};
 use shimai_model::finding::{Code, Finding};
+use shimai_model::shell;
 use shimai_watch::{checksums, storage_text};
 use tokio::time::{Instant, timeout};
 
@@ -83,7 +84,8 @@ fn stall(node: &Node, name: &str) -> Option<Finding> {
             format!("client requests on {own} have made no progress for more than {seconds} s"),
             "a request waits for the disks and links of the copies in sync, and for quorum",
             format!(
-                "shimai status {name} --statistics    (on {own}; lower-pending is for its disk, pending for a peer)"
+                "shimai status {name} --statistics    (on {own}; lower-pending is for its disk, pending for a peer)",
+                name = shell::quote(name)
             ),
         )
     })

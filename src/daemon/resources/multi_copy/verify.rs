@@ -12,6 +12,7 @@ use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::split_brain::size;
 use shimai_control::{Request, Response};
 use shimai_model::ids::NodeId;
+use shimai_model::shell;
 use shimai_replica::event::Command;
 use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, Differences};
@@ -39,11 +40,11 @@ pub(crate) async fn run_subcommand(
         Some(primary) if primary == *own => {}
         Some(primary) => {
             let message = format!("the Primary compares the copies of {name}; run this command on {primary}");
-            return Err(refusal(message, format!("status {name}")));
+            return Err(refusal(message, format!("status {name}", name = shell::quote(name))));
         }
         None => {
             let message = format!("the Primary compares the copies of {name}, and no node is Primary");
-            return Err(refusal(message, format!("why {name}")));
+            return Err(refusal(message, format!("why {name}", name = shell::quote(name))));
         }
     }
     let mut result = Ok(());
@@ -119,14 +120,17 @@ impl Volume<'_> {
                 Some(verify) => break verify,
                 None => {
                     let message = format!("the verify of {target} has ended, because this node is no longer Primary");
-                    return Err(refusal(message, format!("why {name}")));
+                    return Err(refusal(message, format!("why {name}", name = shell::quote(name))));
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         let differences = findings(&found);
         if let Some(error) = &found.error {
-            return Err(refusal(format!("the verify of {target} is incomplete: {error}"), format!("why {name}")));
+            return Err(refusal(
+                format!("the verify of {target} is incomplete: {error}"),
+                format!("why {name}", name = shell::quote(name)),
+            ));
         }
         if !differences.is_empty() {
             let verb = if found.undecided_kib > 0 { "differences" } else { "repair" };
@@ -169,9 +173,15 @@ impl Volume<'_> {
         lines.extend(self.unchecked_notice(&found));
         lines.push(match (found.differing_kib(), found.undecided_kib) {
             _ if lines.is_empty() => format!("{target}: no blocks are marked as different"),
-            (0, _) => format!("next: shimai why {}", self.running.name()),
-            (_, 0) => format!("next: shimai repair {target}    (add --from NODE if the majority is wrong)"),
-            _ => format!("next: shimai repair {target} --from NODE    (NODE has the right data)"),
+            (0, _) => format!("next: shimai why {}", shell::quote(self.running.name())),
+            (_, 0) => format!(
+                "next: shimai repair {target}    (add --from NODE if the majority is wrong)",
+                target = shell::quote(&target)
+            ),
+            _ => format!(
+                "next: shimai repair {target} --from NODE    (NODE has the right data)",
+                target = shell::quote(&target)
+            ),
         });
         out.send(Response::Text(lines.join("\n"))).await;
         Ok(())
@@ -182,7 +192,10 @@ impl Volume<'_> {
         let peer = status.peers.iter().find(|peer| peer.name == node).map(|peer| peer.node_id);
         let id = peer.or((status.node_name == node).then_some(status.node_id)).and_then(NodeId::new);
         id.ok_or_else(|| {
-            refusal(format!("{node} is not a node of {}", status.name), format!("differences {}", self.target()))
+            refusal(
+                format!("{node} is not a node of {}", status.name),
+                format!("differences {}", shell::quote(&self.target())),
+            )
         })
     }
 
@@ -195,7 +208,7 @@ impl Volume<'_> {
             "the copy on {node} is not synchronized, and may have the right data; the repair would overwrite that without \
              saving it. Bring that copy back, or repeat with --no-undo"
         );
-        Err(refusal(message, format!("why {}", self.running.name())))
+        Err(refusal(message, format!("why {}", shell::quote(self.running.name()))))
     }
 
     async fn repair(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
@@ -210,7 +223,7 @@ impl Volume<'_> {
         let before = self.rechecked_findings().await?;
         if findings(&before).is_empty() && !before.is_running {
             if let Some(notice) = self.unchecked_notice(&before) {
-                return Err(refusal(notice, format!("why {name}")));
+                return Err(refusal(notice, format!("why {name}", name = shell::quote(name))));
             }
             out.send(Response::Text(format!("{target}: no blocks are marked as different"))).await;
             return Ok(());

@@ -10,6 +10,7 @@ use shimai_io::task::spawn_blocking;
 use shimai_model::Error;
 use shimai_model::advice::Advice;
 use shimai_model::finding::{Code, Finding};
+use shimai_model::shell;
 use shimai_model::text::single_line;
 use shimai_replica::event::Command;
 
@@ -73,7 +74,8 @@ pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
         Ok(text) => text?,
         Err(error) => return Some(unknown(own, &error)),
     };
-    let abandon = format!("to accept the data as it is, `shimai restore --abandon {name}` on {own}");
+    let abandon =
+        format!("to accept the data as it is, `shimai restore --abandon {name}` on {own}", name = shell::quote(name));
     let advice = Advice::command(&["restore", name, &backup]).note(abandon);
     let backup = single_line(&backup);
     Some(Code::Restore.finding(
@@ -91,7 +93,7 @@ pub(crate) fn warning_of_mark(node: &Node, name: &str) -> Option<Finding> {
             name,
             "a restore has not finished, so it is not served",
             "a restore overwrites this resource in place, so its data may be partly old and partly new",
-            format!("shimai restore {name} LOCATION    (on the Primary; to accept the data as it is, `shimai restore --abandon {name}`)"),
+            format!("shimai restore {name} LOCATION    (on the Primary; to accept the data as it is, `shimai restore --abandon {name}`)", name = shell::quote(name)),
         )
     })
 }

@@ -32,6 +32,7 @@ use shimai_metadata::layout::{Format, Layout, Placement, superblock_offset};
 use shimai_metadata::superblock::{Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
 use shimai_model::ids::CommandId;
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::DiskState;
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
@@ -484,7 +485,9 @@ fn invalid_superblock(error: &SuperblockError, resource: &str) -> Refusal {
     let refusal = Refusal::configuration(ConfigurationRefusal::NoMetadata, error.to_string());
     // Suggest `create-md` only if there is no metadata: it would destroy existing metadata.
     if error.is_absence() {
-        refusal.caused_by(DetachCause::NoMetadata).next(format!("create-md {resource}"))
+        refusal
+            .caused_by(DetachCause::NoMetadata)
+            .next(format!("create-md {resource}", resource = shell::quote(resource)))
     } else {
         refusal
     }

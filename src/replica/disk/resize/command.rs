@@ -4,6 +4,7 @@ use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_metadata::layout::Placement;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 use shimai_wire::packet::Sizes;
@@ -93,7 +94,7 @@ impl Backing {
         }
         if !cx.facts.has_disk {
             let refusal = Refusal::configuration(C::NoDisk, format!("{}; volume {number}", C::NoDisk.text()));
-            return Err(refusal.next(format!("attach {name}/{number}")));
+            return Err(refusal.next(format!("attach {name}/{number}", name = shell::quote(name))));
         }
         if options.sectors.is_some_and(|_| options.limit() == 0) {
             let message = format!("a size of {} sectors is too small: the minimum is 8", options.sectors.unwrap_or(0));
@@ -103,9 +104,8 @@ impl Backing {
             let view = peer.view;
             if view.conn > ConnectionState::Connected {
                 let message = format!("{}; volume {number} is {}", C::ResizeDuringResync.text(), view.conn);
-                return Err(
-                    Refusal::configuration(C::ResizeDuringResync, message).next(format!("wait-sync {name}/{number}"))
-                );
+                return Err(Refusal::configuration(C::ResizeDuringResync, message)
+                    .next(format!("wait-sync {name}/{number}", name = shell::quote(name))));
             }
             if peer.only_secondary_is_in_sync && !options.assume_clean {
                 return transient("only the Secondary's copy is in sync; try again when both copies are");
@@ -204,7 +204,7 @@ impl Backing {
                 peers.join(", ")
             );
             let refusal = Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message);
-            Err(refusal.next(format!("resize {}    (after growing the peer's disk)", cx.resource.name)))
+            Err(refusal.next(format!("resize {}    (after growing the peer's disk)", shell::quote(&cx.resource.name))))
         };
         self.reply_to_resize(cx.out, result);
     }
@@ -287,9 +287,8 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions) -> Result<u64, Refusal>
                 "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
                  has, use --assume-peer-has-space)"
             );
-            return Err(
-                Refusal::configuration(C::InvalidRequest, message).next(format!("connect {}", cx.resource.name))
-            );
+            return Err(Refusal::configuration(C::InvalidRequest, message)
+                .next(format!("connect {}", shell::quote(&cx.resource.name))));
         }
     }
     if !options.force {
@@ -303,5 +302,5 @@ fn peer_has_no_disk(cx: &Context<'_>, peer: PeerIndex) -> Refusal {
     let number = cx.facts.number;
     let message = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
     Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
-        .next(format!("attach {}/{number}    (on {name})", cx.resource.name))
+        .next(format!("attach {}/{number}    (on {name})", shell::quote(&cx.resource.name)))
 }

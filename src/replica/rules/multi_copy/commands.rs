@@ -3,6 +3,7 @@
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 
 use super::context::Context;
@@ -65,7 +66,7 @@ impl MultiCopyState {
             self.refuse_on_primary()
         } else if !has_holder || !has_other_copy {
             let message = "the copy was not invalidated: that needs a Primary, and another copy in the in-sync set";
-            Refusal::state(StateRefusal::NeedConnection, message).next(format!("why {}", self.name))
+            Refusal::state(StateRefusal::NeedConnection, message).next(format!("why {}", shell::quote(&self.name)))
         } else {
             return;
         };
@@ -246,5 +247,6 @@ pub(crate) fn needs_serving_primary(name: &str, holder: Option<&str>) -> Refusal
         Some(holder) => format!("this command runs on the Primary of {name}, which is {holder}"),
         None => format!("this command needs a Primary that serves {name} under the cluster manager"),
     };
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("status {name}"))
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+        .next(format!("status {name}", name = shell::quote(name)))
 }

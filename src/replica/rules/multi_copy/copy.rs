@@ -13,6 +13,7 @@ use shimai_bitmap::Bitmap;
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::{HandlerId, NodeId};
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 use shimai_wire::copy_message::{CopyMessage, SessionTerms};
 
@@ -156,7 +157,8 @@ impl Resource {
                         let name = &self.settings.name;
                         let reason = format!(
                             "the resync cannot begin: cannot save the writes that primary --force has discarded: {error}. \
-                             Free space in the state directory, or give them up with: shimai invalidate {name}"
+                             Free space in the state directory, or give them up with: shimai invalidate {name}",
+                            name = shell::quote(name)
                         );
                         self.abort_session(session.peer, &reason);
                         self.rules.copies_mut().handler_failure = Some(reason);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::ids::{CommandId, NodeId};
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::Role;
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
@@ -196,7 +197,7 @@ impl MultiCopyState {
         }
         let message = format!("a resize needs every copy, and these are not synchronized: {}", self.list_names(behind));
         Err(Refusal::configuration(ConfigurationRefusal::ResizeDuringResync, message)
-            .next(format!("wait-sync {}", self.name)))
+            .next(format!("wait-sync {}", shell::quote(&self.name))))
     }
 
     /// Marks the sectors that the volume has just gained for the copies that may have old data there. The size becomes durable
@@ -262,7 +263,8 @@ impl MultiCopyState {
         let names = self
             .list_names(capacities.iter().filter(|(capacity, _)| *capacity < sectors).map(|(_, node)| *node).collect());
         let message = format!("volume {number} cannot have {sectors} sectors: enlarge the disks of {names} first");
-        Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message).next(format!("resize {}", self.name)))
+        Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message)
+            .next(format!("resize {}", shell::quote(&self.name))))
     }
 
     /// Aborts the resize because the session with `peer` has ended, unless the Primary has the new size already.
@@ -272,7 +274,8 @@ impl MultiCopyState {
             return;
         }
         let message = format!("the connection to {} was lost during the resize; try again", self.peers[peer].name);
-        let refusal = Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {}", self.name));
+        let refusal = Refusal::state(StateRefusal::NeedConnection, message)
+            .next(format!("wait-sync {}", shell::quote(&self.name)));
         self.end_grow(out, volume, Err(refusal));
     }
 

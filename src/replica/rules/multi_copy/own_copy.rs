@@ -24,6 +24,7 @@ use shimai_model::advice::Advice;
 use shimai_model::copies::DiskMatch;
 use shimai_model::ids::NodeId;
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::DiskState;
 use shimai_model::time::Instant;
 use shimai_model::units::{BlockIndex, SectorRange};
@@ -273,7 +274,7 @@ impl MultiCopyState {
         }
         let message =
             "the Primary's own copy is not in sync; attach its disk and wait for the resync, or move the role";
-        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("why {}", self.name)))
+        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("why {}", shell::quote(&self.name))))
     }
 }
 

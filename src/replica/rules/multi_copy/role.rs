@@ -13,6 +13,7 @@ use shimai_model::copies::{CopyGenerations, DiskFitness, DiskMatch};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::CommandId;
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::{DiskState, Role};
 use shimai_model::time::Instant;
 
@@ -80,7 +81,7 @@ impl MultiCopyState {
         };
         let Some(cause) = cause else { return Ok(()) };
         let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, format!("this node cannot become Primary: {cause}"));
-        Err(refusal.next(format!("why {}", self.name)))
+        Err(refusal.next(format!("why {}", shell::quote(&self.name))))
     }
 }
 

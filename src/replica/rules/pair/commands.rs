@@ -4,6 +4,7 @@ use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_generation as generation;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_wire::packet::UuidFlags;
 
@@ -135,9 +136,9 @@ impl Resource {
             let message = format!("{}; volume {number} is {} here", code.text(), view.disk);
             let name = &self.settings.name;
             let next = match view.disk {
-                DiskState::Diskless => format!("attach {name}/{number}"),
-                _ if view.conn > ConnectionState::Connected => format!("wait-sync {name}"),
-                _ => format!("why {name}"),
+                DiskState::Diskless => format!("attach {name}/{number}", name = shell::quote(name)),
+                _ if view.conn > ConnectionState::Connected => format!("wait-sync {name}", name = shell::quote(name)),
+                _ => format!("why {name}", name = shell::quote(name)),
             };
             Some(Refusal::state(code, message).next(next))
         })
@@ -159,9 +160,10 @@ impl Resource {
             let number = self.volumes[volume].settings.number;
             let name = &self.peers[peer].settings.name;
             let message = format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
-            return self
-                .out
-                .reply_to_command(id, Err(Refusal::state(code, message).next(format!("why {}", self.settings.name))));
+            return self.out.reply_to_command(
+                id,
+                Err(Refusal::state(code, message).next(format!("why {}", shell::quote(&self.settings.name)))),
+            );
         }
         if remote && self.lease.must_drop_peer_first(self.role, peer) {
             return self.invalidate_in_sync_peer(id, volume, peer);

@@ -9,6 +9,7 @@
 use shimai_control::refusal::StateRefusal;
 use shimai_model::ids::CommandId;
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use crate::Resource;
@@ -64,7 +65,7 @@ impl Resource {
                 let message =
                     "the copy was not invalidated: a role, disk or connection changed before the resync began";
                 let refusal = Refusal::state(StateRefusal::NeedConnection, message);
-                self.out.reply_to_command(id, Err(refusal.next(format!("why {}", self.settings.name))));
+                self.out.reply_to_command(id, Err(refusal.next(format!("why {}", shell::quote(&self.settings.name)))));
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use shimai_control::causes::DisconnectCause;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::ConnectionState;
 
 use crate::Resource;
@@ -41,7 +42,7 @@ impl Resource {
         if self.peers.indices().any(is_connected) {
             let message = format!("{} is connected: there is no split brain to resolve", self.settings.name);
             let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, message);
-            return Err(refusal.next(format!("status {}", self.settings.name)));
+            return Err(refusal.next(format!("status {}", shell::quote(&self.settings.name))));
         }
         for peer in self.peers.indices() {
             if !self.peers[peer].connection.is_off() {
@@ -74,7 +75,7 @@ impl Resource {
                 .reason()
                 .map_or_else(|| "the connection attempt was cancelled".into(), ToString::to_string);
             let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
-            Err(refusal.next(format!("split-brain show {}", self.settings.name)))
+            Err(refusal.next(format!("split-brain show {}", shell::quote(&self.settings.name))))
         } else {
             return;
         };

@@ -11,6 +11,7 @@
 use shimai_control::refusal::StateRefusal;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_wire::extension::Extension;
 use shimai_wire::framing::Features;
@@ -55,7 +56,8 @@ impl Resource {
         }
         let name = &self.settings.name;
         let message = format!("only a Primary with UpToDate disks can record a restore of {name}");
-        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("why {name}")))
+        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message)
+            .next(format!("why {name}", name = shell::quote(name))))
     }
 
     /// Refuses a restore, or a promotion during one, while the peer is Primary.

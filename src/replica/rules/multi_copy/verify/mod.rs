@@ -25,6 +25,7 @@ use shimai_control::copies::VerifyStatus;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::copies::GrantView;
 use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::shell;
 use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_SECTORS;
 
@@ -151,7 +152,8 @@ impl Verify {
         }
         if cx.comparable().len() < 2 {
             let message = "a verify needs two synchronized copies in the Primary's site";
-            return Err(Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {name}")));
+            return Err(Refusal::state(StateRefusal::NeedConnection, message)
+                .next(format!("wait-sync {name}", name = shell::quote(name))));
         }
         self.start(cx, start.map_or(0, |start| start / BLOCK_SECTORS).min(end)..end, false);
         (self.done_percent, self.error) = (0, None);
@@ -294,7 +296,7 @@ impl Verify {
         if !self.has_findings() && (compared.is_empty() || self.error.is_some()) {
             let message = "this Primary has no findings of a verify to repair";
             let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
-            return Err(refusal.next(format!("verify {}", cx.resource_name)));
+            return Err(refusal.next(format!("verify {}", shell::quote(cx.resource_name))));
         }
         self.repairs += 1;
         self.repair = Some(Repair::new(id, self.repairs, from, keeps_undo));

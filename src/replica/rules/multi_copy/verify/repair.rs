@@ -8,6 +8,7 @@
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_model::ids::{CommandId, NodeId};
 use shimai_model::mutants::Mutant;
+use shimai_model::shell;
 use shimai_wire::copy_message::CopyMessage;
 use shimai_wire::extension::Extension;
 use shimai_wire::framing::Features;
@@ -147,10 +148,10 @@ fn refuse_undecided(cx: &Context<'_>, findings: &Findings) -> Result<(), Refusal
 
 pub(super) fn refusal(cx: &Context<'_>, message: String) -> Refusal {
     Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
-        .next(format!("differences {}", cx.resource_name))
+        .next(format!("differences {}", shell::quote(cx.resource_name)))
 }
 
 pub(super) fn interrupted(name: &str) -> Refusal {
     let message = "the repair was interrupted, because I/O is suspended or has failed";
-    Refusal::state(StateRefusal::InTransientState, message).next(format!("why {name}"))
+    Refusal::state(StateRefusal::InTransientState, message).next(format!("why {name}", name = shell::quote(name)))
 }

@@ -20,6 +20,7 @@
 //!
 //! `snapshot` saves the loser's data, and `generation` detects the split brain.
 
+use shimai_model::shell;
 use shimai_wire::packet::{Protocol, ResolutionField};
 
 use super::state::PeerSplitBrain;
@@ -114,7 +115,8 @@ impl PeerSplitBrain {
                 out.log(LogLevel::Debug, format!("connection to {name}: it is StandAlone after a split brain"));
                 Some(Disconnect::RetryLater(format!(
                     "{name} is StandAlone after a split brain; resolve it with shimai split-brain resolve --keep \
-                     NODE {resource}"
+                     NODE {resource}",
+                    resource = shell::quote(resource)
                 )))
             }
             ResolutionField::InUse => {

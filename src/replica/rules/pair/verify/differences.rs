@@ -13,6 +13,7 @@ use shimai_metadata::disk_record::DifferenceState;
 use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::superblock::Superblock;
 use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::shell;
 use shimai_model::state::Role;
 use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 
@@ -158,7 +159,8 @@ impl VerifyWaiters {
             }
             Some(_) => return Ok(()),
         };
-        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("{next} {name}")))
+        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+            .next(format!("{next} {name}", name = shell::quote(name))))
     }
 }
 

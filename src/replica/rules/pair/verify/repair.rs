@@ -23,6 +23,7 @@ use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_metadata::disk_record::DifferenceState;
 use shimai_model::advice::{Advice, ReplicaVerb};
 use shimai_model::ids::CommandId;
+use shimai_model::shell;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SectorRange};
 use shimai_wire::extension::{Extension, RepairStep};
@@ -400,14 +401,15 @@ fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
     } else {
         return None;
     };
-    Some(Refusal::state(code, message).next(format!("{next} {name}")))
+    Some(Refusal::state(code, message).next(format!("{next} {name}", name = shell::quote(name))))
 }
 
 fn failure(context: &Context<'_>, reason: &str) -> Refusal {
     let name = context.resource_name;
     let number = context.disk.settings.number;
     let message = format!("the repair of volume {number} stopped: {reason}");
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("why {name}"))
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+        .next(format!("why {name}", name = shell::quote(name)))
 }
 
 /// The sectors of some blocks; `None` if they reach beyond the volume.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shimai_control::refusal::StateRefusal;
+use shimai_model::shell;
 use shimai_model::state::ConnectionState;
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
@@ -215,18 +216,21 @@ fn explain_refusal(context: &Context<'_>, code: StateRefusal) -> Refusal {
     let text = code.text();
     let (detail, next) = match code {
         StateRefusal::NeedConnection if view.conn == ConnectionState::StandAlone => {
-            (format!("{name} is StandAlone"), Some(format!("connect {name}")))
+            (format!("{name} is StandAlone"), Some(format!("connect {name}", name = shell::quote(name))))
         }
-        StateRefusal::NeedConnection => (format!("volume {number} is {}", view.conn), Some(format!("why {name}"))),
+        StateRefusal::NeedConnection => {
+            (format!("volume {number} is {}", view.conn), Some(format!("why {name}", name = shell::quote(name))))
+        }
         StateRefusal::NoVerifyAlg if settings.verify_alg.is_empty() => (
             "the configuration has no verify-alg in net; both nodes need the same one".into(),
-            Some(format!("adjust {name}    (after adding it, on both nodes)")),
+            Some(format!("adjust {name}    (after adding it, on both nodes)", name = shell::quote(name))),
         ),
         StateRefusal::NoVerifyAlg => (format!("\"{}\" is not a supported algorithm", settings.verify_alg), None),
         StateRefusal::ResyncRunning => (format!("volume {number} is {}", view.conn), None),
-        _ => {
-            (format!("volume {number} is {} here and {} on {other}", view.disk, view.pdsk), Some(format!("why {name}")))
-        }
+        _ => (
+            format!("volume {number} is {} here and {} on {other}", view.disk, view.pdsk),
+            Some(format!("why {name}", name = shell::quote(name))),
+        ),
     };
     let refusal = Refusal::state(code, format!("{text}; {detail}"));
     next.into_iter().fold(refusal, Refusal::next)
