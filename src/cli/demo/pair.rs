@@ -220,8 +220,8 @@ impl DemoPair {
         let command = |node: NodeName, arguments: &str| {
             format!(
                 "{} --config {} --node {} --run-dir {} {arguments}",
-                shimai.display(),
-                configuration_path(&self.directory).display(),
+                shell::quote(&shimai.to_string_lossy()),
+                shell::quote(&configuration_path(&self.directory).to_string_lossy()),
                 node.0,
                 shell::quote(&self.node(node).run_dir().to_string_lossy())
             )

@@ -14,6 +14,7 @@ use shimai_cluster::fencing::device::{FenceDevice, FenceVerb};
 use shimai_cluster::fencing::hosts::{HostCheck, PlugList};
 use shimai_cluster::fencing::machine::Fencer;
 use shimai_cluster::fencing::parameters::secret_file;
+use shimai_model::shell;
 
 /// The default timeout for a device action.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -191,6 +192,7 @@ fn check_secrets(device: &FenceDevice) -> Vec<String> {
         match std::fs::metadata(path) {
             Err(error) => faults.push(format!("{name}: {path}: {error}")),
             Ok(status) if status.permissions().mode() & 0o004 != 0 => {
+                let path = shell::quote(path);
                 faults.push(format!("{name}: {path} is readable by all users; chmod 600 {path}"));
             }
             Ok(_) => {}

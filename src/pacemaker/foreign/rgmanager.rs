@@ -163,7 +163,7 @@ fn fencing(root: &Element, node: &Element, steps: &mut ImportSteps) {
             if ["fence_manual", "fence_ack_manual", "fence_pcmk"].contains(&agent) {
                 let warning = format!(
                     "{agent} is not imported; to confirm that the node is off: shimai stonith confirm {}",
-                    name(node)
+                    quote(name(node))
                 );
                 steps.push((used.line, ImportStep::Warning(warning)));
                 continue;

@@ -1,5 +1,7 @@
 //! What the readers of all formats produce: changes to a configuration, and messages about the input.
 
+use shimai_model::shell::quote;
+
 use super::omission::Omission;
 
 pub(super) type Words = Vec<String>;
@@ -186,7 +188,7 @@ impl<'a> MemberDefinition<'a> {
 pub(super) fn membership(cluster: &str, members: &[MemberDefinition<'_>]) -> Vec<ImportStep> {
     let mut steps = Vec::new();
     for (place, MemberDefinition { name, addresses, votes }) in members.iter().enumerate() {
-        let verb = if place == 0 { format!("init {cluster}") } else { "join".into() };
+        let verb = if place == 0 { format!("init {cluster}", cluster = quote(cluster)) } else { "join".into() };
         let (kept, dropped): (Vec<&str>, Vec<&str>) =
             addresses.iter().partition(|it| it.parse::<core::net::IpAddr>().is_ok());
         // Without `--address`, a member finds one address by itself.
@@ -200,7 +202,13 @@ pub(super) fn membership(cluster: &str, members: &[MemberDefinition<'_>]) -> Vec
             command("node add", [*name]),
             ImportStep::Note(format!("on {name}: shimai cluster {verb}{addresses}")),
         ]);
-        steps.extend((*votes != "1").then(|| ImportStep::Note(format!("then: shimai quorum votes {name} {votes}"))));
+        steps.extend((*votes != "1").then(|| {
+            ImportStep::Note(format!(
+                "then: shimai quorum votes {name} {votes}",
+                name = quote(name),
+                votes = quote(votes)
+            ))
+        }));
     }
     let third = "a two-node cluster fails over only with power fencing or a third vote: shimai cluster join --arbiter";
     steps.extend((members.len() == 2).then(|| ImportStep::Note(third.into())));
