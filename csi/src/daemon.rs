@@ -158,8 +158,16 @@ pub(crate) fn status(error: ApiError) -> Status {
 
 /// Converts an error of the daemon for which the specification has a special code.
 pub(crate) fn with_code(code: Code, error: ApiError) -> Status {
-    let next = error.next.map(|command| format!(" (next: `shimai {command}`)")).unwrap_or_default();
+    let next = error.next.as_deref().map(format_next).unwrap_or_default();
     Status::new(code, error.message.replace('\n', "; ") + &next)
+}
+
+/// Formats the `next` of an error. Its notes follow four spaces, and stay outside the text to paste.
+fn format_next(next: &str) -> String {
+    match next.split_once("    (") {
+        Some((command, notes)) => format!(" (next: `shimai {command}` ({notes})"),
+        None => format!(" (next: `shimai {next}`)"),
+    }
 }
 
 fn no_quorum() -> Status {
@@ -168,4 +176,15 @@ fn no_quorum() -> Status {
 
 fn unexpected_reply() -> Status {
     Status::internal("shimaid has sent an unexpected reply; install the same release of shimaid and shimai-csi")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_of_the_next_command_are_outside_the_backticks() {
+        assert_eq!(format_next("why data"), " (next: `shimai why data`)");
+        assert_eq!(format_next("why data    (on b)"), " (next: `shimai why data` (on b))");
+    }
 }
