@@ -411,6 +411,16 @@ impl Response {
         }
     }
 
+    /// Like [`Self::complaint`], with the next command on a second line. For an interface that has only text.
+    #[must_use]
+    pub fn complaint_with_next(&self) -> Option<String> {
+        let mut lines = vec![self.complaint()?];
+        if let Self::Refused { next: Some(next), .. } | Self::Failed { next: Some(next), .. } = self {
+            lines.push(format!("next: shimai {next}"));
+        }
+        Some(lines.join("\n"))
+    }
+
     /// The error of a `Refused` or `Failed` response. A response has no kind, so only an unknown resource gets its own.
     #[must_use]
     pub fn error(&self) -> Option<Error> {

@@ -234,6 +234,7 @@ async fn run(node: Arc<Node>, start: Start, reporter: Reporter) {
     let state = if result.is_ok() { OperationState::Succeeded } else { OperationState::Failed };
     if let Err(error) = result {
         reporter.say(error.to_string());
+        error.advice.iter().for_each(|advice| reporter.say(format!("next: {advice}")));
     }
     reporter.0.send_modify(|job| {
         job.state = state;

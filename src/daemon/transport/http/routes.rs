@@ -184,7 +184,8 @@ async fn run_action(server: &HttpServer, client: Client, head: &Parts, action: &
             .await
             .unwrap_or_else(|error| error.response())
     };
-    response.complaint().map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
+    let refusal = response.complaint_with_next();
+    refusal.map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }
 
 pub(super) fn header_value<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
