@@ -91,6 +91,9 @@ pub(super) fn exit_code(outcome: anyhow::Result<u8>, is_json: bool) -> u8 {
                 return report(unknown, is_json);
             }
             remark!("shimai: {}", format_error(&error));
+            if let Some(shimai_api::ApiError { next: Some(next), .. }) = error.downcast_ref::<shimai_api::ApiError>() {
+                remark!("next: shimai {next}");
+            }
             if is_json {
                 json::print_error(json::kind_of(&error), format_error(&error), EXIT_EXECUTION);
             }
