@@ -41,6 +41,7 @@ use shimai_model::Error;
 use shimai_model::advice::Advice;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::lookup::Object;
+use shimai_model::shell;
 use shimai_pacemaker::foreign::{self, TypedFileError};
 
 /// The maximum number of attempts to apply a command against concurrent changes.
@@ -359,7 +360,7 @@ impl Manager {
         };
         let mut lines = vec![format!(
             "{node} {is}; to remove its cluster state, run `shimai cluster destroy --force --confirm {}` there",
-            state.name
+            shell::quote(&state.name)
         )];
         lines.extend(verdict.hints);
         Ok(lines.join("\n"))

@@ -20,6 +20,7 @@ use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_io::clock;
 use shimai_io::watched::Watched;
+use shimai_model::shell;
 use shimai_model::time::Instant;
 
 /// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
@@ -114,6 +115,7 @@ impl Manager {
             return None;
         }
         let voters = self.consensus().voters_denying_membership()?.join(", ");
+        let cluster = shell::quote(cluster);
         Some(format!(
             "this node is refused by {voters}, because it was removed or replaced; to join it again, first run `shimai cluster destroy --force --confirm {cluster}` on it, which keeps its disks"
         ))

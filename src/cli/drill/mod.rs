@@ -35,6 +35,7 @@ use plan::{Scenario, plan};
 pub(super) use report::DrillReport;
 use runner::ScenarioRunner;
 use shimai_control::{Request, Verb};
+use shimai_model::shell;
 use topology::{Baseline, Topology};
 
 use super::arguments::Common;
@@ -67,7 +68,7 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
     require_scenarios(&scenarios, &options.shared_options)?;
     if options.confirm.as_ref() != Some(&topology.cluster) {
         tell!("{}", describe_plan(&topology, &scenarios, options));
-        remark!("nothing was done; next: shimai drill … --confirm {}", topology.cluster);
+        remark!("nothing was done; next: shimai drill … --confirm {}", shell::quote(&topology.cluster));
         return Ok(EXIT_REFUSED);
     }
     let is_interrupted = interrupt_flag();

@@ -43,7 +43,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Describes what a rebuild on this node would keep.
 pub(crate) async fn preview(node: &Node) -> Result<String, RequestError> {
     let state = local_state(node).await?;
-    let name = &state.name;
+    let name = shell::quote(&state.name);
     let last = state.timeline.after(0).next_back().map_or(0, |event| event.at.0);
     let mut lines = vec![format!("the last event in this node's log is from {}", date(last))];
     lines.extend(findings(&state, &inspect(node, &state).await));
