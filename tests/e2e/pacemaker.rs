@@ -74,11 +74,6 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     }
     let [manager_a, manager_b] = cluster.nodes().map(Manager::start);
     manager_a.wait_for(&["Online: [ alpha bravo ]"]);
-    // `pcs` sends a diff, which is rejected if a joining node has changed the CIB meanwhile.
-    until("the nodes have joined", LONG, || {
-        let states = ["alpha", "bravo"].map(|node| manager_a.output_of(&["crmadmin", "--status", node])).concat();
-        if states.contains("S_IDLE") && states.contains("S_NOT_DC") { Ok(()) } else { Err(states) }
-    });
     for line in GUIDE.lines().filter(|line| !line.is_empty()) {
         manager_a.run_line(line);
     }

@@ -6,7 +6,7 @@
 use super::configuration::NODES;
 use super::network::{address, inside};
 use super::node::{Node, SHIMAI};
-use super::tools::{find, kill, output, run, tool};
+use super::tools::{find, kill, output, tool};
 use super::wait::{LONG, until};
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -115,14 +115,19 @@ impl Manager {
         manager
     }
 
-    /// Runs a program on the node, asserts success, and returns its output.
-    pub(crate) fn ok(&self, args: &[&str]) -> String {
-        run(&mut self.command(args))
-    }
-
     /// Runs a command line from a guide, split at white space, and asserts success.
+    ///
+    /// `pcs` sends a diff, which is rejected as a whole if a joining node has changed the CIB meanwhile. It is then repeated.
     pub(crate) fn run_line(&self, line: &str) {
-        self.ok(&line.split_whitespace().collect::<Vec<_>>());
+        until(line, LONG, || {
+            let result = output(&mut self.command(&Vec::from_iter(line.split_whitespace())));
+            let errors = String::from_utf8_lossy(&result.stderr);
+            if errors.contains("Application of update diff failed") {
+                return Err(errors.into_owned());
+            }
+            assert!(result.status.success(), "{line}: {result:?}");
+            Ok(())
+        });
     }
 
     /// Runs a program on the node and returns its output, ignoring the exit code.
