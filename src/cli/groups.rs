@@ -123,6 +123,11 @@ fn add_rows(language: Language, mut command: Command, rows: &[(&'static str, &Co
             Some(_) => {}
         }
     }
+    // A word such as `op` in `resource op add` has no row, but its man page needs a summary.
+    if command.get_about().is_none() {
+        let names = Vec::from_iter(command.get_subcommands().map(Command::get_name)).join(", ");
+        command = command.about(names);
+    }
     command
 }
 
@@ -145,6 +150,8 @@ mod tests {
                 assert!(spec.options().iter().all(|option| has(option.name)), "{}", spec.path);
             }
         }
+        let operations = program.find_subcommand("resource").unwrap().find_subcommand("op").unwrap();
+        assert!(operations.get_about().unwrap().to_string().contains("add, "));
         assert!(program.find_subcommand("fence").unwrap().find_subcommand("confirm").is_some());
     }
 }

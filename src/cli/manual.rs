@@ -47,7 +47,9 @@ fn write_pages(language: Language, command: &Command, dir: &Path) -> io::Result<
 }
 
 fn man(command: &Command) -> Man {
-    Man::new(command.clone()).section("8").source(concat!("shimai ", env!("CARGO_PKG_VERSION")))
+    // The options of a cluster command are explained in its description.
+    let command = command.clone().mut_args(|it| if it.get_help().is_none() { it.hide(true) } else { it });
+    Man::new(command).section("8").source(concat!("shimai ", env!("CARGO_PKG_VERSION")))
 }
 
 fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
