@@ -144,7 +144,7 @@ fn check_errors(lab: &Lab) {
         ("lint gone", "not-found", 1),
         ("cluster init lab", "exists", 20),
         ("cluster init other --if-not-exists", "refused", 20),
-        ("cluster leave gone", "not-found", 20),
+        ("cluster leave gone", "not-found", 1),
         ("config load /nonexistent", "failed", 20),
         ("stonith check", "failed", 20),
     ] {
