@@ -150,9 +150,9 @@ fn evacuation_waits_for_a_program_that_started_after_the_command_until_it_is_for
     cluster.sh(2, &format!("shimai node state charlie attach-only; shimai node state {own} leaving --no-wait"));
     start_sleeper(&cluster, primary, "user", "env -C /srv/data");
     cluster.sh(2, "shimai node state charlie storing");
-    cluster.wait(2, &format!("shimai node evacuate {own} 2>&1 | grep 'by user'"));
+    cluster.wait(2, "shimai operation list | grep 'with --force.* by user'");
     cluster.sh(primary, "pgrep -r S -x user; findmnt /srv/data");
-    cluster.sh(2, &format!("shimai node evacuate {own} --force"));
+    assert!(cluster.sh(2, &format!("shimai node evacuate {own} --force")).contains("no volume has a copy"));
     cluster.wait(primary, "! findmnt /srv/data");
 }
 

@@ -59,8 +59,12 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
 /// Runs `node evacuate`, or waits for the evacuation that is running.
 pub(super) async fn evacuate(context: &Context, before: Arc<ClusterState>, old: &str) -> Outcome {
     if let Some(earlier) = running_request(&before, old) {
-        context.pass_on_force(earlier).await?;
-        return repetition::join(context, &before, Some(earlier)).await;
+        if !context.pass_on_force(earlier).await? || context.options.no_wait {
+            return repetition::join(context, &before, Some(earlier)).await;
+        }
+        context.join(earlier);
+        context.set_changed(true);
+        return finish(context, before, old).await;
     }
     let has_work = !catalog::is_evacuated(&before, old);
     if !has_work {

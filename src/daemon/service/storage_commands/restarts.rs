@@ -6,6 +6,7 @@ use shimai_api::view::NodeState;
 use shimai_api::{Action, Note, Warning};
 use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::ClusterState;
+use shimai_model::Error;
 
 use super::context::Context;
 use super::volume::Outcome;
@@ -52,16 +53,17 @@ impl Context {
     }
 
     /// Lets the running request `id` move Primaries away from their users, if this repetition of it has `--force`.
-    pub(super) async fn pass_on_force(&self, id: u64) -> Outcome {
+    /// Returns whether that has changed the request.
+    pub(super) async fn pass_on_force(&self, id: u64) -> Result<bool, Error> {
         if !self.is_forced() || self.options.dry_run {
-            return Ok(());
+            return Ok(false);
         }
         let consent = |edit: &mut Edit<'_>| {
-            for request in edit.catalog.requests.iter_mut().filter(|it| it.id == id && it.spares_users) {
-                request.spares_users = false;
-                request.obstacle = None;
-            }
-            Ok(())
+            let mut requests = edit.catalog.requests.iter_mut();
+            let Some(request) = requests.find(|it| it.id == id && it.spares_users) else { return Ok(false) };
+            request.spares_users = false;
+            request.obstacle = None;
+            Ok(true)
         };
         self.manager().await?.update_catalog(consent).await
     }
