@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::agents::{AgentClass, Native};
@@ -42,7 +42,7 @@ pub(crate) async fn maintain(manager: Weak<Manager>) {
     let mut mount_points = MountPoints { node, ..MountPoints::default() };
     loop {
         let state = states.current_and_update();
-        let mounts = mount_count(&state);
+        let mut mounts = mount_count(&state);
         let pass = spawn_blocking(move || {
             let has_failed = or_empty(|| mount_points.run_pass(&state));
             (mount_points, has_failed)
@@ -54,7 +54,12 @@ pub(crate) async fn maintain(manager: Weak<Manager>) {
             result = states.changed() => if result.is_err() { return },
             () = sleep(RETRY_DELAY), if has_failed || is_releasing => {}
         }
-        let removal = async { states.wait_for(|state| mount_count(state) < mounts).await.is_ok() };
+        let has_lost_a_mount = |state: &Arc<ClusterState>| {
+            mount_points.note_configured(state);
+            mounts = mounts.max(mount_count(state));
+            mount_count(state) < mounts
+        };
+        let removal = async { states.wait_for(has_lost_a_mount).await.is_ok() };
         let _ = timeout(if is_releasing { RELEASE_INTERVAL } else { PASS_INTERVAL }, removal).await;
     }
 }
@@ -67,7 +72,7 @@ fn mount_count(state: &ClusterState) -> usize {
 struct MountPoints {
     node: String,
     services: VolumeServices,
-    /// The mount points of all volumes at the last pass.
+    /// The mount points of all volumes at the last pass, and since then.
     configured: BTreeSet<String>,
     /// The directories that were prepared. Later passes leave them alone, so that an operator can replace one.
     prepared: BTreeSet<String>,
@@ -76,6 +81,15 @@ struct MountPoints {
 }
 
 impl MountPoints {
+    /// Remembers the mount points of a state between two passes. The agent protects one even if it is gone before the next pass.
+    fn note_configured(&mut self, state: &ClusterState) {
+        for mount in state.catalog.volumes.values().filter_map(|volume| volume.mount.as_ref()) {
+            if !self.configured.contains(&mount.directory) {
+                self.configured.insert(mount.directory.clone());
+            }
+        }
+    }
+
     /// Returns whether a directory could not be created. It blocks.
     fn run_pass(&mut self, state: &ClusterState) -> bool {
         let now = Timestamp(clock::time_of_day().as_secs());
