@@ -233,7 +233,7 @@ fn model(mut stream: &[u8], is_extended: bool) -> (Vec<(u64, Answer)>, Disk) {
             FLUSH if (offset, bytes) == (0, 0) => Answer::Done,
             _ if command == FLUSH || bytes == 0 => Answer::Error(einval),
             WRITE | ZEROES if range.end > EXPORT_BYTES => Answer::Error(enospc),
-            _ if range.end > EXPORT_BYTES || offset % 512 != 0 || bytes % 512 != 0 => Answer::Error(einval),
+            _ if range.end > EXPORT_BYTES || !offset.is_multiple_of(512) || bytes % 512 != 0 => Answer::Error(einval),
             READ => disk.read(range).map_or(Answer::Error(eio), |data| Answer::Data { offset, data }),
             WRITE => {
                 disk.write(offset, payload);

@@ -101,7 +101,7 @@ pub enum Task {
     Start,
     /// Promote the service.
     Promote,
-    /// Start a live migration on the source node. [`Plan::journey`] gives the target.
+    /// Start a live migration on the source node. [`Plan::migration`] gives the target.
     MigrateTo,
     /// Complete a live migration on the target node.
     MigrateFrom,

@@ -1,6 +1,6 @@
 //! The I/O layer of fencing: fence agents, slots on a shared disk, and this node's watchdog.
 //!
-//! [`service::Service`] is the entry point. It feeds events to `cluster::fencing`, performs the resulting actions, and
+//! [`service::FencingService`] is the entry point. It feeds events to `cluster::fencing`, performs the resulting actions, and
 //! returns reports.
 //!
 //! Not here: choosing devices and interpreting their results (`cluster::fencing`).
