@@ -37,9 +37,12 @@ fn from_level_2() {
     let client = Client::start(&site, "pair");
     for member in ["bravo", "echo", "alpha"] {
         upgrade_member(&mut site, member, &client);
-        site.wait_for_members();
+        // The health can warn of a scheduled snapshot with one part, which a leader of the release does not complete.
+        site.retry("alpha", "wait-sync pair");
+        site.retry("alpha", "wait-sync triple");
         wait_for_level(&site, 5);
     }
+    site.wait_for_members();
     wait_for_level(&site, 6);
     let ledger = client.stop();
     assert_ledger("pair", &site.read_volume("pair"), &ledger);
